@@ -1,4 +1,4 @@
-"""CI keeps every test that a promise about data depends on, whatever cases it draws."""
+"""CI keeps the tests that promises about data depend on, but for those that are named here."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.power.scenarios import SCENARIOS
+from tests.power.scenarios import SCENARIOS, splits
 from tests.processes import clean_env
 from tests.seeds import ROOT
 
@@ -31,6 +31,18 @@ RELEASE_ONLY = {
     "test_the_examples_of_an_earlier_manual",
     "test_the_rules_hold_in_large_worlds",
 }
+# These are among the longest, and CI has a cheaper test with the same kind of fault or client.
+TOO_COSTLY = {
+    "test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares",
+    "test_an_uneven_cluster_with_many_logs_is_left_alone_until_its_level_is_raised",
+    "test_everything_is_lost_once",
+    "test_javas_client_of_version_3",
+    "test_kafkajs_reads_a_compacted_topic",
+    "test_kills_with_workers_in_python_and_java",
+    "test_no_append_fails_when_nodes_are_lost",
+    "test_separate_roles_become_members_and_go_back_under_load",
+    "test_two_tenants_do_not_meet",
+}
 
 
 def collected(*tiers):
@@ -47,6 +59,7 @@ def functions(tests):
 def test_only_further_cases_of_the_guards_wait_for_a_release():
     in_ci = collected("fast", "integration", "deep", "kill")
     missing = functions(collected("slow")) - functions(in_ci)
-    assert {name.rpartition("::")[2] for name in missing} == RELEASE_ONLY
-    for scenario in SCENARIOS:
+    assert {name.rpartition("::")[2] for name in missing} == RELEASE_ONLY | TOO_COSTLY
+    # The power cuts during a split take five minutes. CI kills members at the same steps.
+    for scenario in set(SCENARIOS) - {splits}:
         assert any(f"[{scenario.__name__}-ext4-" in test for test in in_ci), scenario

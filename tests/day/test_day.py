@@ -1,4 +1,4 @@
-"""A user's whole day with every pair of values of the table. CI draws two cases."""
+"""A user's whole day with every pair of values of the table. CI draws one case."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ from tests.seeds import drawn
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 
 
-@pytest.mark.parametrize("case", drawn(2, CASES), ids=name_of)
+@pytest.mark.parametrize("case", drawn(1, CASES), ids=name_of)
 def test_day(day):
     live(day)

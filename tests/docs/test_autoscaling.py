@@ -20,6 +20,7 @@ GUIDE = "docs/guides/autoscaling.md"
 START, STATUS = blocks(GUIDE, "sh")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_stopped_member_disappears_and_its_name_is_used_again(seaweed, shell: Shell) -> None:
     shell.moves["10.0.0."] = f"127.{os.getpid() % 250 + 1}.14."

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.integration
 PAGE = "docs/reference/from-kafka.md"
 
 
+@pytest.mark.slow
 def test_the_commands(shell: Shell) -> None:
     if shutil.which("kcat") is None:
         pytest.skip("needs kcat; on Debian: apt install kcat")

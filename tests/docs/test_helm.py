@@ -189,6 +189,7 @@ def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
     assert "outside" not in str(pod).lower()
 
 
+@pytest.mark.slow
 def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp_path):
     objects, members, pod = rendered(EVERYTHING)
     assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5

@@ -9,6 +9,7 @@ from tests.docs.pages import blocks
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.slow
 def test_a_move(woodpecker_kafka, shell):
     check, copy, status, promote, *_ = blocks("docs/guides/mirror.md", "sh")
     source = {"bootstrap.servers": woodpecker_kafka.bootstrap_servers}

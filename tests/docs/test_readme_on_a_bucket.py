@@ -6,6 +6,7 @@ from tests.docs.test_readme import check_the_service
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.slow
 def test_the_service(seaweed, shell):
     shell.use_bucket(seaweed)
     check_the_service(shell)

@@ -28,6 +28,7 @@ def test_lost_metadata(shell: Shell) -> None:
     assert found.splitlines() == ["paid", "packed", "shipped"]
 
 
+@pytest.mark.slow
 def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
     def messages():
         lines = shell.run("woodpecker consume orders --format jsonl").splitlines()

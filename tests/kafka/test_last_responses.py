@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 
+import pytest
 from tests.kafka.conftest import pip_installed
 from tests.kafka.test_oauth import running
 
@@ -42,6 +43,7 @@ print(json.dumps([one.get(30).offset for one in sent]))
 """
 
 
+@pytest.mark.slow
 async def test_a_producer_that_outlives_its_tokens_writes_each_message_once(tmp_path):
     environment = os.environ | await asyncio.to_thread(pip_installed, "kafka-python==2.2.15")
     async with running(tmp_path, "--linger-ms", "100", lifetime_s=3) as service:

@@ -113,6 +113,7 @@ async def test_javas_programs(compare, program):
     assert await compare([*JAVA, "-cp", f"{jars}/*", HERE / f"{program}.java"], program)
 
 
+@pytest.mark.slow
 async def test_javas_client_of_version_3(compare):
     jars = await kafka_jars(CACHE, "3.9.1", ["kafka-clients"])
     assert await compare([*JAVA, "-cp", f"{jars}/*", HERE / "Programs.java"], "java-3")
@@ -195,6 +196,7 @@ class TestWithQuickArchive:
     async def test_a_compacted_topic(self, interpret, library):
         assert await interpret(library, programs.compacted, CODECS)
 
+    @pytest.mark.slow
     async def test_kafkajs_reads_a_compacted_topic(self, ours, tmp_path):
         """On Kafka, it does not always reach the end. The program checks each answer itself."""
         argv, env = await interpreter_for("kafkajs", tmp_path)

@@ -51,6 +51,7 @@ def peak_mb_under_backlog(address, pid):
             producer.purge()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 async def test_forty_throttled_producers_keep_the_server_below_600_mb(tmp_path):
     server, operator = up_for_kafka(tmp_path), Cli(str(tmp_path / "store"))

@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+import pytest
 from tests.kafka.conftest import up_for_kafka
 from tests.unit.cli.kit import Cli
 from tests.unit.streaming.oauth_kit import PODS, Issuer
@@ -18,6 +19,7 @@ def deny_and_remove(cli):
     assert b"match nobody" not in cli.ok("status")
 
 
+@pytest.mark.slow
 async def test_a_denial_without_its_issuers_prefix_is_reported(tmp_path):
     keys = tmp_path / "keys.json"
     keys.write_text(json.dumps({"keys": await Issuer().fetch()}))

@@ -59,6 +59,7 @@ def test_librdkafka_with_transactions(older):
     assert "for transactional id 't'" in service.log
 
 
+@pytest.mark.slow
 async def test_java(older):
     jars = await kafka_jars(CACHE)
     argv = [*JAVA, "-cp", f"{jars}/*", HERE / "Unsupported.java", older[1]]

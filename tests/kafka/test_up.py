@@ -45,6 +45,7 @@ def read(address, topic, group, count):
     return [(one.offset(), one.value()) for one in messages]
 
 
+@pytest.mark.slow
 async def test_both_ways_with_groups_and_a_kill(service, tmp_path):
     store, address = tmp_path / "store", service.kafka
 

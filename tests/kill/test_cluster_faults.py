@@ -28,6 +28,7 @@ async def test_kills_of_nodes_and_writers(tmp_path: Path) -> None:
     assert counts["take-overs"] > 1 and counts["entries acknowledged"] > 1000
 
 
+@pytest.mark.slow
 async def test_no_append_fails_when_nodes_are_lost(tmp_path: Path) -> None:
     report = await node_loss(tmp_path, seconds=1, rate=100, seed=1, command=AGAIN)
     assert_good(report)

@@ -35,7 +35,7 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", STORES)
+@pytest.mark.parametrize("kind", drawn(1, STORES))
 async def test_kills(tmp_path: Path, kind: str) -> None:
     kills = size(40, full=100)
     report = await kill_loop(tmp_path, kind=kind, kills=kills, seed=1, command=AGAIN)

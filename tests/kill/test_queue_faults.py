@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
-from tests.seeds import drawn
 from tests.tiers import size
 
 from woodpecker.bench.peers.base import NotHere
@@ -30,8 +29,9 @@ async def test_a_member_and_a_worker_are_killed(tmp_path):
     assert counts["deaths of workers"] >= 1
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("is_ordered", drawn(1, [False, True]))
+@pytest.mark.parametrize("is_ordered", [False, True])
 async def test_kills_with_workers_in_python_and_java(tmp_path, is_ordered):
     try:
         jars = await kafka_jars(cache_directory())

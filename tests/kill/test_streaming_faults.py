@@ -12,6 +12,7 @@ from woodpecker.testing.internal.faults.streaming import STRIKES, streaming
 pytestmark = pytest.mark.timeout(900)
 
 
+@pytest.mark.slow
 async def test_everything_is_lost_once(tmp_path: Path) -> None:
     report = await streaming(
         tmp_path, strikes=len(STRIKES), channels=20, loaded=4, seed=1, command=AGAIN

@@ -42,6 +42,7 @@ def with_all_ports(cluster: Cluster) -> Ports:
     )
 
 
+@pytest.mark.slow
 async def test_two_tenants_do_not_meet(tmp_path) -> None:
     cluster = Cluster(tmp_path)
     ports = with_all_ports(cluster)

@@ -69,6 +69,7 @@ def member_of(node: Process, directory: Path) -> ClusterMember:
     return found
 
 
+@pytest.mark.slow
 async def test_separate_roles_become_members_and_go_back_under_load(tmp_path, released):
     """Machine by machine: ``up`` with the directory of a ``logstore serve``; then the other roles end."""
     async with dev_cluster(tmp_path, "--streaming", "2", env=released) as cluster:

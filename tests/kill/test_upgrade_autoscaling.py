@@ -39,6 +39,7 @@ async def has_split(cluster):
     return any(one["pchannel"] == "p5000" for one in state["pchannels"])
 
 
+@pytest.mark.slow
 async def test_an_uneven_cluster_with_many_logs_is_left_alone_until_its_level_is_raised(tmp_path):
     async with AsyncExitStack() as stack:
         place = await stack.enter_async_context(started("localbucket"))

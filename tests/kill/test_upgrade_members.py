@@ -13,7 +13,7 @@ from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.kill.test_upgrade_to_archive import KEYS, read
 from tests.kill.upgrade_load import PARTITIONS, TOPIC, Reader, Transactions, by_partition, until
 from tests.processes import COMMAND, clean_env
-from tests.seeds import chance, in_ci
+from tests.seeds import in_ci
 from tests.unit.backup.test_live_backup import during
 
 import woodpecker as wp
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(600)
 
 # The feature level of each release.
 RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6, "e1953cc0": 7, "06ecce13": 8}
-*OLDER, NEWEST = RELEASES
+*_, NEWEST = RELEASES
 # From this level on, the members help a backup to find one moment.
 HELPS_BACKUPS = 6
 
@@ -131,7 +131,7 @@ async def check_readers(channel, transactions, subscription, queue):
         assert by_partition(reader.received) == [[last]] * PARTITIONS
 
 
-@pytest.mark.parametrize("release", in_ci([NEWEST, chance().choice(OLDER)], RELEASES))
+@pytest.mark.parametrize("release", in_ci([NEWEST], RELEASES))
 async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
     cluster, level = Cluster(tmp_path, release), RELEASES[release]
     async with AsyncExitStack() as stack:

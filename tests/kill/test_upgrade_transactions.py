@@ -78,6 +78,7 @@ async def move(cluster, pchannel, name):
     await wait_for_leader(cluster, pchannel, name)
 
 
+@pytest.mark.slow
 async def test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares(tmp_path):
     async with AsyncExitStack() as stack:
         # Only a log in a bucket has spares.

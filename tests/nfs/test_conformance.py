@@ -15,6 +15,7 @@ def check_on_nfs(*arguments):
     assert Share().machine().call(subprocess.call, argv, cwd=ROOT) == 0
 
 
+@pytest.mark.slow
 def test_the_stores_conform():
     check_on_nfs(
         "tests/conformance/test_object_stores.py::TestLocal",

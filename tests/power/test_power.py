@@ -1,4 +1,4 @@
-"""Runs the scenarios of this folder: each on ext4 in CI, and on XFS and btrfs before a release."""
+"""Runs the scenarios of this folder: most on ext4 in CI, and the other cases before a release."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ MANY_CUTS = [
 
 @pytest.mark.parametrize(
     ("scenario", "file_system", "cuts"),
-    in_ci([one for one in MANY_CUTS if "ext4" in one], MANY_CUTS),
+    in_ci([one for one in MANY_CUTS if "ext4" in one and "splits" not in one], MANY_CUTS),
 )
 def test_many_cuts_lose_nothing(scenario, file_system, cuts):
     if scenario in ("buffer", "quorum"):

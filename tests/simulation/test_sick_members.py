@@ -53,6 +53,7 @@ def probes(town):
     return town.to_objects.seen["create probe"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ailment", "victim"), ONE_VICTIM)
 def test_a_member_steps_aside_and_returns_after_the_repair(ailment, victim):
     course = run(ailment, victim)

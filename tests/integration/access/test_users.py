@@ -51,6 +51,7 @@ def add(store: Path, name: str, *flags: str) -> str:
     return run(store, "user", "add", name, *flags).strip()
 
 
+@pytest.mark.slow
 async def test_two_teams_on_one_service(tmp_path: Path, service: Serving) -> None:
     store, address = tmp_path / "store", service.address
     async with connect(address) as anybody:
@@ -165,6 +166,7 @@ async def test_quotas_bound_one_prefix_alone(tmp_path: Path, service: Serving) -
         assert len(await payloads(other)) == 2
 
 
+@pytest.mark.slow
 async def test_a_quota_of_bytes_kept_heals_by_deletion(tmp_path: Path, service: Serving) -> None:
     store = tmp_path / "store"
     await asyncio.to_thread(run, store, "quota", "set", "a.*", "--kept", "50KB")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from woodpecker.bench import stream
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.target import open_target
 
 
+@pytest.mark.slow
 async def test_each_row_is_measured_and_everything_is_ended(tmp_path):
     wanted = stream.StreamPlan(
         plan=Plan(pairs=1, seconds=0.2), rates=(200.0,), nats=False, signals_s=0.5, channels=20

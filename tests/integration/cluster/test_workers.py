@@ -149,6 +149,7 @@ async def test_rebalancing_gives_a_new_worker_half_of_an_existing_channel(up, tm
     assert "ERROR" not in service.log
 
 
+@pytest.mark.slow
 async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
     sent = {}
 

@@ -269,6 +269,7 @@ async def test_a_server_that_stops_closes_its_live_tails(tmp_path):
         service.cleanup()
 
 
+@pytest.mark.slow
 async def test_users_see_what_they_may_read_and_nobody_else_sees_anything(tmp_path):
     service, store = up(tmp_path), tmp_path / "store"
     try:

@@ -81,6 +81,7 @@ def _open(page: Page, service: Serving, path: str) -> None:
     expect(page.get_by_text("Loading …")).to_have_count(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PAGES)
 def test_every_page_is_fit_for_everybody(browser: Browser, service: Serving, path: str) -> None:
     """Nothing serious for axe, in the dark and in a narrow window, which does not scroll sideways."""
@@ -474,6 +475,7 @@ def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
         expect(page.locator(".messages li")).to_have_count(100)
 
 
+@pytest.mark.slow
 def test_a_member_that_is_killed_is_shown_as_gone(
     browser: Browser, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -72,6 +72,7 @@ def nginx(directory, upstream):
             process.kill()
 
 
+@pytest.mark.slow
 def test_login_sending_and_the_live_tail_work_under_a_prefix(service, tmp_path):
     with (
         nginx(tmp_path, service.process.http) as port,

@@ -32,6 +32,7 @@ def link(tmp_path: Path) -> Iterator[str]:
         process.communicate()
 
 
+@pytest.mark.slow
 def test_who_has_the_link_reads_the_logs_and_nobody_else(link: str) -> None:
     address = link.partition("/#")[0]
     with pytest.raises(urllib.error.HTTPError) as error:

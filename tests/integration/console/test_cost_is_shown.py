@@ -7,6 +7,7 @@ import json
 import re
 from functools import partial
 
+import pytest
 from tests.integration.cluster_kit import quick_command
 from tests.integration.streaming_kit import Sender, Serving
 from tests.processes import clean_env
@@ -17,6 +18,7 @@ from woodpecker.streaming import connect
 CREDENTIALS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
 
 
+@pytest.mark.slow
 async def test_the_cost_of_all_workers_is_shown_beside_the_limit(tmp_path, monkeypatch):
     for name, value in CREDENTIALS.items():
         monkeypatch.setenv(name, value)

@@ -152,6 +152,7 @@ async def test_http(tmp_path, security):
         await check_visits(server, **pages, **rude_visits(server.http, security.context))
 
 
+@pytest.mark.slow
 async def test_grpc_and_direct_connections(tmp_path, security):
     direct = f"127.0.0.1:{free_port()}"
     flags = ("--port=0", f"--direct-port={direct.rpartition(':')[2]}")

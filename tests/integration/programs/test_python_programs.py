@@ -51,6 +51,7 @@ def start_python(tmp_path):
         yield start
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, tmp_path):
     journal, errors = tmp_path / "journal", tmp_path / "stderr"

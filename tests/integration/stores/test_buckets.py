@@ -130,6 +130,7 @@ async def test_credentials_from_environment_and_profile(seaweed, tmp_path, monke
         assert await client.log_exists("orders")
 
 
+@pytest.mark.slow
 async def test_segments_on_another_server_are_found_whatever_the_environment_says(
     seaweed, tmp_path, monkeypatch
 ):

@@ -194,7 +194,7 @@ async def test_a_ladder_of_rates_is_made_from_what_goes_in(target):
     assert len(asked) == len(append.LADDER)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_the_command_writes_json_compares_and_draws(tmp_path):
     old, plot = tmp_path / "old.json", tmp_path / "plot.svg"
     arguments = ["bench", "append", "--store", str(tmp_path), "--pairs", "1", "--seconds", "0.05"]

@@ -56,6 +56,7 @@ def cases():
         yield pytest.param(life_of_a_service, fault, marks=tier)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("life", "fault"), list(cases()))
 def test_one_failed_request_loses_no_data_and_costs_under_ten_seconds(life, fault):

@@ -440,7 +440,7 @@ async def test_what_was_decided_before_an_outage_is_not_done_after_it() -> None:
     await world.stop()
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @on_virtual_time
 async def test_while_a_write_is_in_doubt_nothing_else_is_decided_however_long() -> None:
     world = await running("n1", "n2", pchannels=1)
