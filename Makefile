@@ -63,7 +63,7 @@ demo: $(DEMO)
 	@$(BIN)/python demo/flights.py
 
 demo-macos: $(DEMO)
-	@PYTHONPATH=$(CURDIR)/tests/portable/as_macos $(BIN)/python demo/flights.py
+	@PYTHONPATH=$(CURDIR)/tests/compatibility/portable/as_macos $(BIN)/python demo/flights.py
 
 demo-channels: $(DEMO)
 	@$(PIP) install --quiet $(PINS) -e '.[grpc]' $(OR_SAY_PIP)
@@ -86,7 +86,7 @@ test-deep: $(DEV)
 	@$(PYTEST) --tier deep -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
 
 kill-short: $(DEV)
-	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/kill tests/partial $(ARGS)
+	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/faults $(ARGS)
 
 test-slow: $(DEV)
 	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist loadgroup $(HUNG)3100 $(ARGS)
@@ -110,7 +110,7 @@ test-newest:
 
 # These tests depend most on the versions of Python and of the libraries. Their long tests are in the
 # deep tier, whose search would also import uvloop's folder.
-NEAR_DEPENDENCIES := $(addprefix tests/,smoke conformance golden) \
+NEAR_DEPENDENCIES := $(addprefix tests/,test_smoke.py conformance compatibility/golden) \
     $(addprefix tests/unit/,arrow cli codec rpc runtime schemas) --tier=deep --ignore=tests/conformance/uvloop
 
 # `.ci/install release` installs this interpreter.
@@ -158,7 +158,7 @@ kill: $(DEV)
 	@$(FAULTS) partition --minutes 10 || test $$? = 3  # exit code 3: this machine cannot run the test
 
 counts: $(DEV)
-	@$(BIN)/python -m tests.counts $(ARGS)
+	@$(BIN)/python -m tests.costs.counts $(ARGS)
 
 check: lint lint-macos
 	@$(BIN)/python -m pytest -q tests/architecture tests/docs

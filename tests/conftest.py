@@ -40,7 +40,7 @@ if find_spec("xdist"):
     pytest_plugins.append("tests.scheduling")
 
 # Unit tests use these helpers too, and may import them first.
-pytest.register_assert_rewrite("tests.growth.load")
+pytest.register_assert_rewrite("tests.combinations.growth.load")
 
 NO_SKIPS = os.environ.get("WOODPECKER_NO_SKIPS") == "1"
 

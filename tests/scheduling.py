@@ -24,7 +24,7 @@ class PartialTogether(LoadGroupScheduling):
     """
 
     def _split_scope(self, nodeid):
-        return "partial" if nodeid.startswith("tests/partial/") else nodeid
+        return "partial" if nodeid.startswith("tests/faults/partial/") else nodeid
 
 
 @pytest.hookimpl(optionalhook=True)

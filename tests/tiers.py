@@ -34,23 +34,18 @@ TIERS = list(COMMANDS)
 
 # Every other folder belongs to the fast tier.
 FOLDERS = {
+    "compatibility/portable": "integration",
+    "compatibility/stores": "integration",
     "conformance/uvloop": "integration",
-    "iceberg": "integration",
     "integration": "integration",
     "kafka": "integration",
-    "nfs": "integration",
-    "portable": "integration",
-    "power": "integration",
-    "stores": "integration",
-    "exhaustive": "deep",
+    "models": "deep",
     "simulation": "deep",
-    "kill": "kill",
-    "partial": "kill",
-    "elastic": "kill",
+    "faults": "kill",
 }
 
 # These folders run whole clusters under load, and come first, in this order. See ``scheduling.py``.
-HEAVIEST = ["power", "kill", "partial", "day", "nfs", "kafka"]
+HEAVIEST = ["faults", "combinations", "kafka"]
 
 
 def is_full_size() -> bool:

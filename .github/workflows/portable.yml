@@ -59,7 +59,7 @@ jobs:
             export PORTABLE_SERVER=127.0.0.1:7300
           fi
           # Windows has no SIGALRM for the usual method.
-          python -m pytest --timeout-method thread --tier integration --tier slow tests/portable
+          python -m pytest --timeout-method thread --tier integration --tier slow tests/compatibility/portable
 
       - if: runner.os == 'macOS'
         name: Run the README's examples and the demo

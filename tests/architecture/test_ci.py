@@ -6,20 +6,19 @@ import subprocess
 import sys
 
 import pytest
-from tests.power.scenarios import SCENARIOS, splits
+from tests.faults.power.scenarios import SCENARIOS, splits
 from tests.processes import clean_env
 from tests.seeds import ROOT
 
 pytestmark = pytest.mark.integration
 
 GUARDS = [
-    "tests/exhaustive",
-    "tests/growth",
+    "tests/models",
+    "tests/combinations/growth",
     "tests/integration/releases",
     "tests/kafka/test_same_answers.py",
-    "tests/kill",
-    "tests/power",
-    "tests/stores",
+    "tests/faults",
+    "tests/compatibility/stores",
 ]
 # These check the tests themselves or the examples of a manual, or repeat a model with more states.
 RELEASE_ONLY = {

@@ -23,4 +23,4 @@ def test_only_one_module_starts_processes_that_run_beside_a_test():
         if starts_a_process(path.read_text(encoding="utf-8"))
     }
     # The second is a script that runs on its own, with the source of a release.
-    assert found == {"processes.py", "stores/write_store.py"}
+    assert found == {"processes.py", "compatibility/stores/write_store.py"}

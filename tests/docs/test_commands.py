@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 import typer
+from tests.compatibility.golden.interface import commands, documents
 from tests.docs.pages import FENCE, PAGES, ROOT
-from tests.golden.interface import commands, documents
 
 from woodpecker.cli.main import app
 

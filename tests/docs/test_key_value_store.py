@@ -1,4 +1,4 @@
-"""examples/key_value_store.py in one process. tests/kill/test_failover.py kills and pauses it."""
+"""examples/key_value_store.py in one process. tests/faults/test_failover.py kills and pauses it."""
 
 from __future__ import annotations
 

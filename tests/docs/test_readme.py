@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 
 import pytest
+from tests.compatibility.portable.worker import WORKER
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
-from tests.portable.worker import WORKER
 
 pytestmark = pytest.mark.integration
 

@@ -14,7 +14,7 @@ from tests.tiers import size
 from woodpecker.host.ports import free_port
 
 ORDERS = Path(__file__).parent / "user_project" / "orders.py"
-AS_MACOS = ROOT / "tests/portable/as_macos"
+AS_MACOS = ROOT / "tests/compatibility/portable/as_macos"
 UNUSED = """
 import sys
 

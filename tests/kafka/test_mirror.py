@@ -15,10 +15,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition, admin
-from tests.day.clients.base import Login
-from tests.day.clients.cli import CliClient
-from tests.day.services import Standalone, ThreeMembers
-from tests.day.stores import Location
+from tests.combinations.day.clients.base import Login
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.services import Standalone, ThreeMembers
+from tests.combinations.day.stores import Location
 from tests.kafka.conftest import CACHE, JAVA, SETTINGS
 from tests.processes import running
 from tests.unit.cli.kit import Cli

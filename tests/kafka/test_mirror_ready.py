@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import KafkaError, Producer, TopicPartition, admin
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 from tests.kafka.test_mirror import BROKER, TIMEOUT_S, consumer_of, results, until, with_kafka
 from tests.unit.cli.kit import Cli
 

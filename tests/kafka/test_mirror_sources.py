@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from confluent_kafka import Producer, TopicPartition, admin
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 from tests.kafka.source_cluster import SourceCluster, tls_settings
 from tests.kafka.test_mirror import (
     LIVE,

@@ -11,8 +11,8 @@ from dataclasses import replace
 
 import pytest
 from confluent_kafka import TopicPartition
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 from tests.docs.pages import blocks
 from tests.kafka.applications.harness import KEYS, PARTITIONS, Run
 from tests.kafka.test_applications import streams

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, KafkaError, Producer, TopicPartition, admin
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 from tests.kafka.test_mirror import COMPACTION, TIMEOUT_S, consumer_of, results, until
 from tests.unit.cli.kit import Cli
 

@@ -9,8 +9,8 @@ from collections import defaultdict
 
 import pytest
 from confluent_kafka import Producer, TopicPartition, admin
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 from tests.docs.pages import blocks
 from tests.kafka.conftest import CACHE, JAVA
 from tests.kafka.test_mirror import (

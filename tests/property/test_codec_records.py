@@ -12,7 +12,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from tests.golden.samples import MANIFEST, REGISTER
+from tests.compatibility.golden.samples import MANIFEST, REGISTER
 from tests.unit.codec.forging import record
 
 from woodpecker.codec import keys, records, sealed

@@ -13,11 +13,11 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 
-from tests.stateful.cluster import Cluster, without_threads_and_sockets
-from tests.stateful.kafka_client import EARLIEST, KafkaClient
-from tests.stateful.old_metadata import put_back, repair, snapshot_of
-from tests.stateful.reference import Entry
-from tests.stateful.trial import Setup
+from tests.combinations.stateful.cluster import Cluster, without_threads_and_sockets
+from tests.combinations.stateful.kafka_client import EARLIEST, KafkaClient
+from tests.combinations.stateful.old_metadata import put_back, repair, snapshot_of
+from tests.combinations.stateful.reference import Entry
+from tests.combinations.stateful.trial import Setup
 
 import woodpecker as wp
 from woodpecker.streaming.core.splits.slots import slot_of

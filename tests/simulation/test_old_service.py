@@ -8,9 +8,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 import pytest
+from tests.combinations.stateful.old_metadata import put_back, repair, snapshot_of
 from tests.seeds import seeds
 from tests.simulation.old_service import LONG_S, run_seed, tell
-from tests.stateful.old_metadata import put_back, repair, snapshot_of
 from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp

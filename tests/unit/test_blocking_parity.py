@@ -158,7 +158,7 @@ def consume(channel):
     yield channel.lag("mailer").messages
     channel.reset_subscription("mailer", "earliest")
     yield channel.lag("mailer").messages, channel.delete_subscription("mailer")
-    # tests/iceberg has a whole run, which needs an extra that the fast tier lacks.
+    # tests/integration/iceberg has a whole run, which needs an extra that the fast tier lacks.
     yield outcome(lambda: channel.to_iceberg("without_namespace"))
     channel.trim("latest")
     yield channel.count().messages

@@ -96,7 +96,7 @@ def test_renaming_a_failed_test_does_not_hide_its_failure(project):
 
 def test_one_worker_runs_all_cases_of_partly_broken_members(project):
     (project.root / "test_it.py").unlink()
-    (folder := project.root / "tests/partial").mkdir()
+    (folder := project.root / "tests/faults/partial").mkdir(parents=True)
     names_worker = SUITE.replace("write(name)", "write(os.environ['PYTEST_XDIST_WORKER'])")
     (folder / "test_it.py").write_text(names_worker)
     project.commit()

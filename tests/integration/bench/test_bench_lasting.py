@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.lasting.bucket import GO, NEEDS_GO
+from tests.costs.lasting.bucket import GO, NEEDS_GO
 from tests.processes import SRC, clean_env
 
 
@@ -17,7 +17,7 @@ from tests.processes import SRC, clean_env
 )
 def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
     flags = "--rate 1000000 --partitions 2 --seconds 1 --memory-mb 1 --json -"
-    argv = [sys.executable, "-m", "tests.lasting", *case.split(), *flags.split()]
+    argv = [sys.executable, "-m", "tests.costs.lasting", *case.split(), *flags.split()]
     done = subprocess.run(
         argv, cwd=SRC.parent, env=clean_env(), stdout=subprocess.PIPE, timeout=240, check=False
     )

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
-from tests.day.clients.base import Login, Refused
-from tests.day.clients.cli import CliClient
-from tests.day.services import Standalone
-from tests.day.stores import Location
+from tests.combinations.day.clients.base import Login, Refused
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.stores import Location
 
 from woodpecker.testing.servers.certificates import make_certificates
 

@@ -13,10 +13,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from playwright.sync_api import expect
-from tests.day.clients.base import TIMEOUT_S, Login
-from tests.day.clients.cli import CliClient
-from tests.day.services import Service
-from tests.day.stores import Location
+from tests.combinations.day.clients.base import TIMEOUT_S, Login
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.services import Service
+from tests.combinations.day.stores import Location
 from tests.integration.console.browser_kit import chromium, watched
 from tests.integration.monitoring.test_prometheus import MONITORING, Prometheus, faster
 from tests.processes import COMMAND, running

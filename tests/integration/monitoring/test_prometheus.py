@@ -12,11 +12,11 @@ from contextlib import AsyncExitStack
 
 import pytest
 from confluent_kafka import Consumer
-from tests.day.clients.base import Login
-from tests.day.clients.cli import CliClient
-from tests.day.clients.kafka import KafkaClient
-from tests.day.services import Service
-from tests.day.stores import Location
+from tests.combinations.day.clients.base import Login
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.clients.kafka import KafkaClient
+from tests.combinations.day.services import Service
+from tests.combinations.day.stores import Location
 from tests.docs.pages import ROOT
 
 import woodpecker as wp

@@ -6,10 +6,10 @@ import time
 from contextlib import closing
 
 from prometheus_client.parser import text_string_to_metric_families
-from tests.day.clients.base import TIMEOUT_S, Login
-from tests.day.clients.kafka import KafkaClient
-from tests.day.services import Standalone, TwoWorkers
-from tests.day.stores import Location
+from tests.combinations.day.clients.base import TIMEOUT_S, Login
+from tests.combinations.day.clients.kafka import KafkaClient
+from tests.combinations.day.services import Standalone, TwoWorkers
+from tests.combinations.day.stores import Location
 
 import woodpecker as wp
 from woodpecker.host.direct_http import open_directly

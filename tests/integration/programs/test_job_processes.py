@@ -1,4 +1,4 @@
-"""``run(processes=N)`` with signals and broken pools. ``tests/portable`` has the crashes."""
+"""``run(processes=N)`` with signals and broken pools. ``tests/compatibility/portable`` has the crashes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import suppress
 
 import pytest
-from tests.portable.test_workers import finish, start, wait_for_line
+from tests.compatibility.portable.test_workers import finish, start, wait_for_line
 from tests.unit.streaming.client.test_running_jobs import in_real_time, run_for
 from tests.unit.streaming.client.test_shared import fill, worker
 

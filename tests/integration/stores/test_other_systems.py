@@ -1,4 +1,4 @@
-"""Runs the README's examples and ``tests/portable`` on other file systems and imitated systems."""
+"""Runs the README's examples and ``tests/compatibility/portable`` on other file systems and imitated systems."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from tests.integration.streaming_kit import up
 from woodpecker.host.programs import ProgramMissing, find_program
 
 README = "tests/docs/test_readme.py"
-DIRECTORIES = "tests/portable/test_directories.py"
+DIRECTORIES = "tests/compatibility/portable/test_directories.py"
 PYTEST = ["-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider"]
-AS_MACOS = {"PYTHONPATH": str(ROOT / "tests/portable/as_macos")}
+AS_MACOS = {"PYTHONPATH": str(ROOT / "tests/compatibility/portable/as_macos")}
 # The mounts and their daemons end with these namespaces.
 UNSHARE = ["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]
 SFTP = "/usr/lib/openssh/sftp-server"
@@ -75,8 +75,15 @@ def test_in_a_container_without_a_volume(tmp_path):
 @pytest.mark.slow
 def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
     need("lowntfs-3g", "ntfs-3g")
-    tests = [README, DIRECTORIES, "tests/portable/test_names.py", "tests/portable/test_macos.py"]
-    from_linux = "tests/stores/test_stores.py::test_a_directory_store_opens_whole_and_goes_on"
+    tests = [
+        README,
+        DIRECTORIES,
+        "tests/compatibility/portable/test_names.py",
+        "tests/compatibility/portable/test_macos.py",
+    ]
+    from_linux = (
+        "tests/compatibility/stores/test_stores.py::test_a_directory_store_opens_whole_and_goes_on"
+    )
     check_on(IGNORING_CASE, tmp_path, *tests, from_linux, env=AS_MACOS)
 
 
@@ -105,7 +112,10 @@ async def test_on_windows_under_wine(tmp_path, seaweed):
         options = ["--timeout=900", "--timeout-method=thread", "--tier=integration", "--tier=slow"]
         # That test needs SIGTERM, and its skip would count as a failure in CI.
         options += ["-k", "not hangs_while_it_imports"]
-        check([ROOT / ".ci/windows-python", *PYTEST, *options, "tests/portable"], env=env)
+        check(
+            [ROOT / ".ci/windows-python", *PYTEST, *options, "tests/compatibility/portable"],
+            env=env,
+        )
     finally:
         service.cleanup()
 

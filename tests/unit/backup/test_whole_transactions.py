@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from tests.growth.load import SETTINGS as FREEING_SOON
+from tests.combinations.growth.load import SETTINGS as FREEING_SOON
 from tests.seeds import seeds
 from tests.unit.backup.kit import back_up
 from tests.unit.backup.test_live_backup import during

@@ -8,7 +8,7 @@ from array import array
 from typing import Any
 
 import pytest
-from tests.golden.samples import LOG_ID, draft_of, full_draft, packed
+from tests.compatibility.golden.samples import LOG_ID, draft_of, full_draft, packed
 from tests.unit.codec.forging import resign_block
 
 from woodpecker.codec import block as codec

@@ -6,7 +6,7 @@ import struct
 from typing import Any
 
 import pytest
-from tests.golden.samples import END_MARK, LOG_ID, TOKEN
+from tests.compatibility.golden.samples import END_MARK, LOG_ID, TOKEN
 from tests.unit.codec.forging import resign_end
 
 from woodpecker.codec import endmark

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import cramjam
 import pytest
 import zstandard
-from tests.golden.samples import draft_of, full_draft, packed
+from tests.compatibility.golden.samples import draft_of, full_draft, packed
 from tests.unit.codec.forging import resign_block
 
 from woodpecker.codec.block import (

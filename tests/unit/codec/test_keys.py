@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.golden.samples import DIGEST, LOG_ID
+from tests.compatibility.golden.samples import DIGEST, LOG_ID
 
 from woodpecker.codec import keys
 from woodpecker.errors import InvalidRequest

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from tests.golden.samples import (
+from tests.compatibility.golden.samples import (
     CURSOR,
     JSON,
     LOG_ID,

@@ -6,7 +6,14 @@ import struct
 
 import pytest
 from msgspec import structs
-from tests.golden.samples import LOG_ID, REGISTER, draft_of, packed, plain_blocks, sealed_object
+from tests.compatibility.golden.samples import (
+    LOG_ID,
+    REGISTER,
+    draft_of,
+    packed,
+    plain_blocks,
+    sealed_object,
+)
 from tests.unit.codec.forging import resign_end
 from xxhash import xxh3_128_digest
 

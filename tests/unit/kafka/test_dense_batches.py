@@ -1,6 +1,6 @@
 """However many records a batch has, the event loop does little in each of its iterations.
 
-The work is counted in calls of functions. ``python -m tests.odd_batches`` prints CPU times.
+The work is counted in calls of functions. ``python -m tests.costs.odd_batches`` prints CPU times.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from functools import cache
 
 import pytest
-from tests.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
-from tests.odd_batches.readers import (
+from tests.costs.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
+from tests.costs.odd_batches.readers import (
     COMPLETE,
     READERS,
     consumer,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
-from tests.odd_batches.readers import COMPLETE, READERS, finish, plant
+from tests.costs.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
+from tests.costs.odd_batches.readers import COMPLETE, READERS, finish, plant
 from tests.unit.kafka.service_kit import a_service, produce_request
 
 from woodpecker.codec.kafka_records import OpenBatch

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.golden.samples import NODE
+from tests.compatibility.golden.samples import NODE
 from tests.unit.streaming.node import kit
 
 from woodpecker.cli.cluster import status, stream_nodes

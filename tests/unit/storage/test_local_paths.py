@@ -24,7 +24,7 @@ async def keys(store, prefix):
 
 @pytest.fixture
 async def open_store(tmp_path, monkeypatch):
-    """Opens the same directory again. ``tests/portable`` uses a file system that really ignores case."""
+    """Opens the same directory again. ``tests/compatibility/portable`` uses a file system that really ignores case."""
     stores = []
 
     def open_one(*, ignores_case=False):

@@ -1,4 +1,4 @@
-"""The rules for a directory that several machines share. ``tests/nfs`` tries them on real NFS."""
+"""The rules for a directory that several machines share. ``tests/faults/nfs`` tries them on real NFS."""
 
 from __future__ import annotations
 

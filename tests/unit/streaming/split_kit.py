@@ -1,7 +1,7 @@
 """A cluster on virtual time that begins with one member and one log, and then grows.
 
 Every member is a candidate for coordinator and has a Kafka broker, which
-``tests.stateful.kafka_client.KafkaClient(cluster, topic)`` can use.
+``tests.combinations.stateful.kafka_client.KafkaClient(cluster, topic)`` can use.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import logging
 from contextlib import ExitStack
 from dataclasses import replace
 
-from tests.stateful.cluster import without_threads_and_sockets
+from tests.combinations.stateful.cluster import without_threads_and_sockets
 
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.client.connection.calls import ask_coordinator

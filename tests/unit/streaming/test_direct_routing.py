@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from tests.stateful.kafka_client import EARLIEST, KafkaClient
-from tests.stateful.reference import Row
+from tests.combinations.stateful.kafka_client import EARLIEST, KafkaClient
+from tests.combinations.stateful.reference import Row
 from tests.unit.kafka import share_kit
 from tests.unit.kafka.service_kit import Wire, batch
 from tests.unit.streaming import mirror_kit

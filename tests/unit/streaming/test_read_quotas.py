@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.stateful.cluster import Cluster, without_threads_and_sockets
-from tests.stateful.trial import Setup
+from tests.combinations.stateful.cluster import Cluster, without_threads_and_sockets
+from tests.combinations.stateful.trial import Setup
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import request
 from tests.unit.kafka.test_read_quota import advance

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import asdict, replace
 
 import pytest
-from tests.stateful.kafka_client import KafkaClient
+from tests.combinations.stateful.kafka_client import KafkaClient
 from tests.unit.backup.test_live_backup import during
 from tests.unit.streaming.mirror_kit import Copier, batch
 from tests.unit.streaming.split_kit import run_cluster

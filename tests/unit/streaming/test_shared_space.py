@@ -8,7 +8,7 @@ from functools import partial
 from unittest.mock import AsyncMock, patch
 
 import pytest
-from tests.stateful.kafka_client import KafkaClient
+from tests.combinations.stateful.kafka_client import KafkaClient
 from tests.unit.backup.kit import back_up
 from tests.unit.backup.place_kit import Site, ignore
 from tests.unit.streaming.split_kit import GrowingCluster, run_cluster

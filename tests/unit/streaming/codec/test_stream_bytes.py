@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from tests.golden import (
+from tests.compatibility.golden import (
     group_samples,
     mirror_samples,
     queue_samples,

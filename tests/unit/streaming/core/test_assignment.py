@@ -1,4 +1,4 @@
-"""The assignment machine where time counts; every order of events is in tests/exhaustive."""
+"""The assignment machine where time counts; every order of events is in tests/models."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import reduce
 
 from msgspec.structs import replace
-from tests.golden.group_samples import MEMBER
+from tests.compatibility.golden.group_samples import MEMBER
 
 from woodpecker.kafka.api.consumer_groups import IDS_MAX_BYTES, PATTERN_MAX_BYTES
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint

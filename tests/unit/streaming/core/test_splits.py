@@ -6,7 +6,12 @@ from dataclasses import fields, replace
 
 import pytest
 from hypothesis import given, settings
-from tests.golden import queue_samples, split_samples, subscription_samples, txn_samples
+from tests.compatibility.golden import (
+    queue_samples,
+    split_samples,
+    subscription_samples,
+    txn_samples,
+)
 from tests.unit.streaming.core.kit import Pchannel
 from tests.unit.streaming.core.stories import Act, acts, played
 

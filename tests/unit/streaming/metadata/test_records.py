@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.golden.access_samples import ISSUER_KEYS
-from tests.golden.catalog_samples import (
+from tests.compatibility.golden.access_samples import ISSUER_KEYS
+from tests.compatibility.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
     CUT,
@@ -16,7 +16,7 @@ from tests.golden.catalog_samples import (
     RESTORED_LOG,
     TOPIC_DEFAULTS,
 )
-from tests.golden.split_samples import LAYOUT
+from tests.compatibility.golden.split_samples import LAYOUT
 
 from woodpecker.core.passes import key_text
 from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
@@ -214,7 +214,7 @@ async def test_pages_and_all_and_what_cannot_be_read() -> None:
 def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
-    # The samples of later records are in tests/golden.
+    # The samples of later records are in tests/compatibility/golden.
     for line, record in zip(lines, SAMPLES[:-9], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 

@@ -1,0 +1,37 @@
+"""The step that mirrors the day's topics to a second service, and promotes them twice."""
+
+from __future__ import annotations
+
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.clients.kafka import KafkaClient
+from tests.combinations.day.positions import Group
+from tests.combinations.day.services import Standalone
+from tests.combinations.day.topics import NEIGHBOUR, TOPIC
+
+
+def mirror_to_a_standby(day):
+    """The standby is one process, with the same kind of store and the same secret or TLS."""
+    flags = [flag for feature in day.features for flag in feature.flags]
+    standby = Standalone(day.directory / "standby", day.store.location(day, "standby"), flags)
+    day.cleanup.callback(standby.close)
+    day.fixture("monkeypatch").setenv("XDG_STATE_HOME", str(day.directory))
+    standby.start()
+    options = KafkaClient(day.service, day.user)._options()
+    file = day.directory / "source.properties"
+    wanted = [key for key in options if key.startswith(("bootstrap", "security", "sasl", "ssl"))]
+    file.write_text("".join(f"{key}={options[key]}\n" for key in wanted))
+    shell = CliClient(standby, day.operator)
+    # The standby has no journals.
+    modes = ["--no-modes"] if day.topic.mode == "quorum" else []
+    shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once", *modes)
+    shell.run("mirror", "promote", "shop.*", "--watch=0s")
+    reverted = shell.json("mirror", "revert", "shop.*")["topics"]
+    assert [one["action"] for one in reverted] == ["revert", "revert"]
+    promoted = shell.json("mirror", "promote", "shop.*", "--watch=0s")["topics"]
+    assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR]
+    for name in day.sent:
+        day.assert_topic_is_whole(shell, name)
+    assert shell.describe(TOPIC) == (day.topic.partitions, day.topic.retention_s)
+    (group,) = (one for one in day.positions if isinstance(one, Group))
+    group.assert_lag(shell)
+    standby.stop()

@@ -1,0 +1,93 @@
+"""The choices over which the day is run. CONTRIBUTING.md says how to add one."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from tests.combinations.day.access import Quota, Secret, UsersWithTls
+from tests.combinations.day.backups import InDirectory, InPlace
+from tests.combinations.day.clients.cli import CliClient
+from tests.combinations.day.clients.http import HttpClient
+from tests.combinations.day.clients.kafka import KafkaClient
+from tests.combinations.day.clients.python import AsyncioClient, BlockingClient
+from tests.combinations.day.covering import covering_set
+from tests.combinations.day.expiry import Expiring
+from tests.combinations.day.feature import Feature
+from tests.combinations.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
+from tests.combinations.day.splits import Rebalanced
+from tests.combinations.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
+from tests.combinations.day.topics import Compacted, OwnLog, OwnMode
+from tests.combinations.day.transactions import WithTransactions
+
+# Each value is a class, or another callable that makes its object.
+CHOICES = {
+    "client": {
+        "asyncio": AsyncioClient,
+        "blocking": BlockingClient,
+        "cli": CliClient,
+        "kafka": KafkaClient,
+        "http": HttpClient,
+    },
+    "topic": {
+        "one_partition_transactions": WithTransactions,
+        "compacted_partitions": partial(Compacted, partitions=3),
+        "own_log": partial(OwnLog, partitions=2),
+        "retention": Expiring,
+        "own_mode": partial(OwnMode, partitions=3),
+    },
+    "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
+    "service": {
+        "standalone": Standalone,
+        "workers": TwoWorkers,
+        "three": ThreeMembers,
+        "one_dead": ThreeWithOneDead,
+    },
+    "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
+    "backup": {"single": InDirectory, "place": InPlace},
+    "logs": {"unsplit": Feature, "split": Rebalanced},
+}
+
+# Pairs that cannot exist.
+IMPOSSIBLE = [
+    # Mode quorum needs the disks of three members.
+    {"service": "standalone", "store": "quorum"},
+    {"service": "workers", "store": "quorum"},
+    # Rebalancing needs a second process, and never splits a dedicated log.
+    {"service": "standalone", "logs": "split"},
+    {"topic": "own_log", "logs": "split"},
+]
+
+# The steps that a client cannot do, and the client that does them in its place.
+_GROUP_ADMIN = ("group_lags", "reset_group", "delete_group")
+STAND_INS = {
+    "asyncio": {"kafka": ("read_in_group", *_GROUP_ADMIN)},
+    "blocking": {"kafka": ("read_in_group",), "cli": _GROUP_ADMIN},
+    "cli": {"kafka": ("read_in_group",)},
+    "kafka": {
+        "asyncio": (
+            "read_in_subscription",
+            "read_in_queue",
+            "subscription_lags",
+            "reset_subscription",
+            "delete_subscription",
+        )
+    },
+    "http": {
+        "cli": (
+            "create",
+            "add_partitions",
+            "trim",
+            "delete",
+            "delete_subscription",
+            "delete_group",
+        ),
+        "blocking": ("read_in_subscription", "read_in_queue"),
+        "kafka": ("produce", "read_in_group"),
+    },
+}
+
+CASES = covering_set(CHOICES, IMPOSSIBLE)
+
+
+def name_of(case):
+    return "-".join(case.values())

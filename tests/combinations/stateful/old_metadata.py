@@ -1,0 +1,72 @@
+"""The steps that put back earlier metadata and repair the store. The reference stays as it is."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tests.combinations.stateful.administration import note_leader_change
+from tests.combinations.stateful.reference import require
+from tests.combinations.stateful.step import Step, one_of
+
+from woodpecker.codec import keys
+
+# ``known_faults.py`` imports this module with releases that cannot repair, and draws no such step.
+with suppress(ImportError):
+    from woodpecker.app.repair.store import apply_repair, plan_repair
+
+
+def snapshot_of(town):
+    return dict(town.records._records.by_key)
+
+
+def put_back(town, snapshot):
+    """Replace the metadata. The simulator's journals never restart, so their records stay."""
+    records = town.records._records
+    for key in [key for key in records.keys if not key.startswith(keys.NODES)]:
+        records.drop(key)
+    records.by_key = snapshot | records.by_key
+    records.keys[:] = sorted(records.by_key)
+    # The witness must not take the restore itself for a step back.
+    town.witness._last.clear()
+    town.witness._pending.clear()
+
+
+async def repair(cluster):
+    """Do what `woodpecker repair --yes` does, and return its findings."""
+    async with cluster.store() as store:
+        findings = await apply_repair(store.environment, await plan_repair(store.environment))
+    require(not findings.problems, "a repair leaves problems", findings.problems)
+    if findings.changes:
+        # Until now, background work was right to report the old manifests as damage.
+        failures = cluster.town.failures
+        failures[:] = [one for one in failures if "met damage" not in one.text]
+    return findings
+
+
+class SaveMetadata(Step):
+    weight = 0
+
+    async def run(self, trial):
+        trial.cluster.snapshot = snapshot_of(trial.cluster.town)
+
+
+class PutBackMetadata(Step):
+    """All members are killed, and may start on the old metadata before it is repaired."""
+
+    weight = 0
+
+    starts: bool = one_of(False, True)
+
+    async def run(self, trial):
+        cluster = trial.cluster
+        if cluster.snapshot is None:
+            return
+        note_leader_change(trial)
+        await cluster.kill()
+        put_back(cluster.town, cluster.snapshot)
+        if self.starts:
+            cluster.launch()
+            await asyncio.sleep(10)
+        trial.coverage["repairs"] += bool((await repair(cluster)).changes)
+        await cluster.start()
