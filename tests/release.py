@@ -3,6 +3,9 @@
 ``pytest --release`` notes each outcome in a journal of the commit, and leaves out the tests that
 have passed there. Once all have passed, it names the commit in ``last_release_run.txt``. After a late
 fix, ``--carry-over COMMIT`` keeps the outcomes of an earlier commit, and the record says so.
+
+After such a fix, run CI again, and the slow tests that the fix can affect. The record also names
+every test that needed a second try.
 """
 
 from __future__ import annotations

@@ -3,6 +3,13 @@
 The seeds are consecutive, and begin at a number that is computed from the files in ``src``.
 Rewording a commit, or changing a test, therefore changes nothing. ``FIRST_SEED`` overrides that
 number, and ``python -m tests.seeds`` prints it.
+
+A randomized test takes its parameters from ``seeds(new, fast=0)``. The ``fast`` seeds are fixed, so
+``make test`` is repeatable. The ``new`` ones run in the deep tier. Such a test must pass for every
+seed, so use fixed seeds to assert that some run reached a case.
+
+Where the cases of a costly test differ only in a variant, such as the older release or the client,
+CI draws some with ``drawn``, and leaves the others to the release suite.
 """
 
 from __future__ import annotations

@@ -36,3 +36,11 @@ async def run(sources: Iterator[str] | list[str], names: dict[str, Any], store: 
         done = eval(code, names)
         if inspect.iscoroutine(done):
             await done
+
+
+def tours() -> dict[Path, str]:
+    """Returns the docstring of each package, by its folder."""
+    return {
+        file.parent: ast.get_docstring(ast.parse(file.read_text(encoding="utf-8"))) or ""
+        for file in sorted(ROOT.glob("src/woodpecker/**/__init__.py"))
+    }

@@ -1,6 +1,8 @@
 """The container image and the systemd unit really run, with buildah and systemd-nspawn.
 
 No image registry is used. A Debian tree with Python stands in for the image's base.
+
+These tests need root, and Debian's ``buildah``, ``mmdebstrap`` and ``systemd-container``.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ from tests.docs import pages
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+SOURCES = ROOT / "src" / "woodpecker"
+PATH = re.compile(r"`([\w/]+\.py|\w+(?:/\w+)+)`")
 LINK = re.compile(r"\[[^\]]+\]\(([^)\s]+)\)")
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
@@ -44,12 +46,40 @@ def test_python_in_documents_parses(document: Path) -> None:
             pages.parse(source, str(document))
 
 
-def test_the_files_that_the_architecture_names_are_there() -> None:
-    text = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
-    sources = ROOT / "src" / "woodpecker"
-    named = sorted(set(re.findall(r"`([\w/]+\.py)`", text)))
-    assert len(named) > 35
-    assert [name for name in named if not any(sources.rglob(name))] == []
+def _missing_paths(text: str, package: Path = SOURCES) -> list[str]:
+    """The paths in a text that begin neither at the package nor at a folder above it."""
+    folders = [folder for folder in (package, *package.parents) if folder.is_relative_to(ROOT)]
+    return [name for name in PATH.findall(text) if not any((f / name).exists() for f in folders)]
+
+
+@pytest.mark.parametrize(("page", "least"), [("ARCHITECTURE.md", 35), ("CONTRIBUTING.md", 10)])
+def test_the_files_that_a_page_for_contributors_names_are_there(page: str, least: int) -> None:
+    text = (ROOT / page).read_text(encoding="utf-8")
+    assert len(set(PATH.findall(text))) > least
+    # Every port has a file of this name.
+    assert set(_missing_paths(text)) <= {"base.py"}
+
+
+def test_the_files_that_the_tours_name_are_there() -> None:
+    missing = {package: _missing_paths(tour, package) for package, tour in pages.tours().items()}
+    assert not {package: names for package, names in missing.items() if names}
+
+
+def test_the_tours_that_the_architecture_lists_are_there() -> None:
+    listed, tours = re.findall(r"`(.+?)`", _table("ARCHITECTURE.md", "feature")), pages.tours()
+    assert listed
+    assert not [name for name in listed if not PATH.search(tours[SOURCES / name])]
+
+
+def test_every_folder_of_tests_is_explained() -> None:
+    table = _table("CONTRIBUTING.md", "folder in `tests`")
+    folders = {file.relative_to(ROOT).parts[1] for file in ROOT.glob("tests/*/**/test_*.py")}
+    assert set(re.findall(r"^\| `(\w+)`", table, re.MULTILINE)) == folders
+
+
+def _table(page: str, first_column: str) -> str:
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return text.partition(f"\n| {first_column} |")[2].partition("\n\n")[0]
 
 
 @pytest.mark.integration

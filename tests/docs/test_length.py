@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.docs.pages import ROOT
+from tests.docs.pages import ROOT, tours
 
 MANUAL = sorted(ROOT.glob("docs/**/*.md"))
 GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
@@ -20,6 +20,15 @@ def words(*pages: Path) -> int:
 
 def test_the_readme():
     assert words(ROOT / "README.md") <= 1_000
+
+
+def test_the_pages_for_contributors():
+    assert words(ROOT / "ARCHITECTURE.md") <= 3_200
+    assert words(ROOT / "CONTRIBUTING.md") <= 1_600
+
+
+def test_the_tours_of_packages():
+    assert not [package for package, tour in tours().items() if len(tour.split()) > 500]
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda guide: guide.stem)

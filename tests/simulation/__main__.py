@@ -1,6 +1,24 @@
 """Runs the seeds of this source in every kind of simulator, which is what ``make sim`` does.
 
-With ``--mutants``, it plants each bug in turn and reports whether those seeds catch it.
+It runs about 400 seeds, and adds more until every kind of fault has occurred. Besides logs,
+``woodpecker sim run --kind KIND`` simulates:
+
+- ``stream``: the streaming service
+- ``kafka``: transactions, compaction, retention and the archive, through Kafka's protocol
+- ``queue``: work queues, with native workers and share consumers
+
+In these three kinds, seeds that end in 0, 2, 5 or 7 also split logs (in ``stream``, only those
+without a theme), and some of their clients behave like releases that know nothing of splits. Two of
+every twenty seeds of the kind ``kafka`` give some topics mode ``quorum``, and also kill journals.
+Another one breaks a link or the way to the store for a minute, and checks who steps aside
+(``kafka_sim/ward.py``).
+
+``--mutants`` plants each mutant in turn, and fails unless these seeds catch nine in ten.
+``--tries N`` limits the seeds for each. The six mutants that no seed catches are listed with their
+reasons in ``mutant_kit.py``. If a mutant is rarely caught, add a *theme* to the simulator's
+``plan.py``, which gives some seeds the load and faults that it needs. A check in a ``witness.py``
+also helps, because it sees a broken rule before any data is lost.
+``woodpecker sim run --mutant NAME`` plants a single one.
 """
 
 # ruff: noqa: T201  it is a command
@@ -56,7 +74,11 @@ def hunt(first: int, names: list[str], most_tries: int | None = None) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.simulation",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="not for --mutants")
     parser.add_argument("--mutants", nargs="*", choices=all_mutants(), metavar="NAME")
     parser.add_argument("--tries", type=int, help="count a mutant as missed after this many seeds")

@@ -1,6 +1,17 @@
 """Turns entries and messages into Arrow record batches. See docs/reference/tables.md.
 
 The modules of this package import pyarrow, so callers load them only after ``require_pyarrow``.
+
+``to_arrow`` returns the stream of ``stream.py``, which fixes the end of the range once and reads it
+afresh for each consumer. ``client/arrow_source.py`` builds its columns from the buffers of blocks,
+and ``streaming/client/read/arrow_source.py`` from a consumer's frames.
+
+``payloads.py`` then converts the payloads. A decoder (``decoding.py``) turns them into dicts,
+``inference.py`` finds a schema for those that ``sampling.py`` chooses, and ``builders.py`` builds
+the columns. A batch of JSON that matches the schema exactly takes a shortcut through Arrow's own
+parser (``json_columns.py``). With a schema registry, ``registry.py`` is the decoder, and
+``avro_columns.py`` takes the columns from the writers' schemas instead of inferring them.
+``aliases.py`` finally adds second names for nested fields that differ only in case.
 """
 
 from __future__ import annotations

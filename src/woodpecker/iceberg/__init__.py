@@ -1,6 +1,23 @@
 """Copies a channel into an Iceberg table. See docs/guides/iceberg.md.
 
 Most modules of this package import pyiceberg, so callers load them only after ``require_pyiceberg``.
+
+``Channel.to_iceberg`` joins a channel (``streaming/client/read/iceberg_source.py``) and a table
+(``table.py``, in a thread of ``threaded.py``) through ``ports.py``. The rules are in
+``core/progress.py``.
+
+1. ``sink.py`` takes the positions from the table, and reads each partition from there to its
+   present end. ``positions.py`` checks that they belong to this channel, and decides what happens
+   at a gap. The sinks of one process take turns (``room.py``).
+2. ``conversion.py`` builds rows with the builders of ``arrow``. For a new field, ``fields.py``
+   chooses a type, and ``schema.py`` adds the column in a commit of its own. ``placing.py`` finds
+   another column for a value that does not fit.
+3. ``files.py`` builds Parquet files on the local disk, and ``storage.py`` uploads them.
+4. The sink looks at the table again, and commits the files with their positions unless another sink
+   has committed (``commits.py``). It then moves the subscription, and stores its report there
+   (``reporter.py``) for ``status`` and the metrics.
+5. ``expiry.py`` expires snapshots by the rules of ``core/upkeep.py``, and ``orphans.py`` deletes
+   what a killed sink has left.
 """
 
 from __future__ import annotations

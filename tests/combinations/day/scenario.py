@@ -1,4 +1,21 @@
-"""A user's whole day, with exact expectations at every step."""
+"""A user's whole day, with exact expectations at every step.
+
+Features that work alone often fail in combination, so this does what one user might do in a day, on
+real processes:
+
+1. It creates a topic, produces and consumes.
+2. It reads with a consumer group in each group protocol, with a subscription, and with a shared
+   subscription that has dead letters.
+3. It lists, describes and resets them.
+4. It trims the topic and adds a partition.
+5. It restarts the service, mirrors it to a standby, backs it up, and restores the backup beside the
+   running original.
+6. It lifts the topic's protection, deletes it, and brings it back from the backup.
+
+The scenario checks that every message arrives once, that the messages of each key stay in order,
+and that every reported lag is exact. After the larger changes, it also copies the topic into an
+Iceberg table (``lake.py``). ``table.py`` lists what varies between runs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,27 @@
-"""The choices over which the day is run. CONTRIBUTING.md says how to add one."""
+"""The choices over which the day is run.
+
+The cases are computed from ``CHOICES``, so that every possible pair of values occurs in at least
+one. CI draws one case, and the release suite runs the others. To run some of either:
+
+    make test-integration ARGS="--tier slow tests/combinations/day -k 'kafka and quorum'"
+
+Each new feature adds a value or a choice to ``CHOICES``:
+
+- For flags of ``woodpecker up``, add ``partial(Feature, "--flag", "value")``. A new choice also
+  needs the plain ``Feature``, which stands for running without the flag.
+- A feature that needs setup and checks is a subclass of ``Feature``, like ``Quota`` in
+  ``access.py``. Its ``check`` runs at the start, after the restart and after the restore.
+- A way to run the service is a subclass of ``Service`` in ``services.py``.
+- A client is a class in ``clients/`` with a method for each of ``STEPS``. ``STAND_INS`` names the
+  steps that it cannot do, and the client that does them instead.
+
+If two values cannot be combined, add the pair to ``IMPOSSIBLE`` instead of skipping a case. When a
+case finds a bug, write a small separate test for it, because the cases change whenever the table
+does.
+
+OAuth and slowed producers are not in the table. They have cases of their own in the release suite
+(``test_oauth.py``, ``test_slowed.py``).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,33 @@
-"""Runs the stateful test of channels for some minutes, or replays a list of steps."""
+"""Runs the stateful test of channels for some minutes, or replays a list of steps.
+
+The test applies random steps both to a simulated cluster and to a reference, which is a channel
+made of plain lists. The steps send messages, run transactions, add partitions, trim, change
+retention, reset subscriptions, let time pass, kill members and restore backups. Native consumers,
+subscriptions, queues, Kafka's consumers, tables and the console's API must all agree with the
+reference, and so must their counts and lags.
+
+In every fourth seed the channel begins as a mirror (``mirroring.py``), in another fourth it is
+deleted and brought back from a backup, and every third seed splits logs (``splitting.py``). Every
+fifth one backs up beside a relay between logs, and checks that the backup is one moment
+(``backups.py``). In every seventh, the channel has another mode than its cluster. Two seeds in nine
+run Iceberg sinks on a table in memory, which is also rolled back and loses its snapshots
+(``sinking.py``).
+
+The deep tier runs 14 new seeds, and ``--minutes 20 --first 1000`` searches for longer. A failure is
+shrunk to a few steps, and printed as the command that replays them. To extend the test:
+
+- An operation is a subclass of ``Step`` in ``sending.py``, ``subscribing.py`` or
+  ``administration.py``. Its ``run`` changes both the service and the reference, and its ``one_of``
+  fields are drawn at random.
+- A reader or a count is a function with ``@reader`` in ``reading.py``.
+- A way to run the service is a field of ``Setup`` in ``trial.py``.
+- Keep the steps of a bug in ``test_regressions.py``, because those of a seed change whenever the
+  test grows.
+
+Steps run one after another, apart from running consumers and crashes. Races and faults of the
+network or the store are left to the simulators. ``make test-slow ARGS=tests/combinations/stateful``
+checks that the search still finds seven known faults in the sources of two earlier releases.
+"""
 
 # ruff: noqa: T201  this is a command
 
@@ -34,7 +63,9 @@ def search(first, minutes):
 
 def main():
     parser = argparse.ArgumentParser(
-        prog="python -m tests.combinations.stateful", description=__doc__
+        prog="python -m tests.combinations.stateful",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--minutes", type=float, default=1, help="how long to search")
     parser.add_argument("--first", type=int, default=0, help="the first seed")

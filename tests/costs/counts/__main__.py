@@ -3,6 +3,13 @@
 Timings are too noisy to show a small loss, but these counts repeat within a few percent, even on a
 busy machine. The command fails if one is well above its last measured figure. It needs Python 3.11,
 because other versions have other bytecodes.
+
+``--functions 30`` shows where the bytecodes go. If a change is worth more than the 15% that are
+allowed, enter the new figures in ``MEASURED``.
+
+The counts are only an alarm, because they miss all work that is done in C. Never remove a check or
+copy a rule to lower them. Keep a shortcut only if it saves CPU time, and give it a test that
+compares it with the plain path, like ``tests/unit/kafka/test_newest_batch.py``.
 """
 
 from __future__ import annotations
@@ -60,7 +67,11 @@ def check(names, *, has_users, functions):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.costs.counts", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.costs.counts",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--only", action="append", choices=LOADS, help="count only this load")
     parser.add_argument("--users", choices=("no", "yes"), help="count only without or with users")
     parser.add_argument(

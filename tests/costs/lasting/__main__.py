@@ -1,6 +1,8 @@
 """Runs `woodpecker bench lasting` on a cheap bucket with a distant one's delays, or on a disk.
 
 Other options go to the benchmark, and override those of the case.
+
+The bucket needs Go.
 """
 
 import argparse

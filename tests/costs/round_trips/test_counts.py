@@ -1,4 +1,8 @@
-"""How many sequential requests to the store each Kafka request and each native call waits for."""
+"""How many sequential requests to the store each Kafka request and each native call waits for.
+
+On a bucket, these round trips cost far more than bytecodes, so a new request or call needs a row
+here. ``python -m tests.costs.round_trips`` checks the resulting waits of real clients.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Real Iceberg catalogs whose tables are on the S3 test server, with the settings of their clients."""
+"""Real Iceberg catalogs whose tables are on the S3 test server, with the settings of their clients.
+
+The slow tier installs Iceberg's reference REST catalog, Spark and DuckDB's extensions into
+``~/.cache/woodpecker``.
+"""
 
 from __future__ import annotations
 

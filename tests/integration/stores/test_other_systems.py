@@ -1,4 +1,8 @@
-"""Runs the README's examples and ``tests/compatibility/portable`` on other file systems and imitated systems."""
+"""Runs the README's examples and ``tests/compatibility/portable`` on other file systems and imitated systems.
+
+To imitate macOS by hand, set ``PYTHONPATH=$PWD/tests/compatibility/portable/as_macos``. For
+Windows, use ``.ci/windows-python`` as the interpreter.
+"""
 
 from __future__ import annotations
 

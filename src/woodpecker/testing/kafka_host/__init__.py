@@ -1,5 +1,10 @@
 """The child process in which test brokers run, out of reach of what a test patches.
 
-``link.py`` starts and calls it from the test's process. ``main.py`` answers those calls with the
-brokers of ``broker.py``, whose options ``options.py`` validates. None of this is public.
+``testing/kafka.py`` is only a handle. ``link.py`` starts one child for the test's process, and
+sends it each call on a connection of its own. It uses no clock and no thread, so nothing that a
+test patches can stop it.
+
+In the child, ``main.py`` answers those calls, and ``options.py`` validates their options.
+``broker.py`` runs each broker as a ``Standalone`` on a store in memory, behind a relay that keeps
+the port and causes the faults. None of this is public.
 """

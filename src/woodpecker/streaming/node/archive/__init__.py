@@ -1,1 +1,30 @@
-"""The leader's work on the archive: copying, expiring, merging, compacting and deleting."""
+"""The leader's work on the archive: copying, expiring, merging, compacting and deleting.
+
+``archiver.py`` schedules these steps:
+
+1. ``portions.py`` notes the end of the log once a minute, or after every 24 MiB. The messages up to
+   that point are due a minute later, or some seconds before they would leave the tail buffer
+   (``streaming/core/archive/timing.py``).
+2. A round (``rounds.py``) gathers up to 32 MiB from the tail buffer or the log (``scan.py``), and
+   ``copying.py`` turns them into the entries of slices (``streaming/codec/slices.py``). It skips
+   what has already expired.
+3. ``store.py`` writes the slices of many channels as one object and reads it back, while
+   ``pipeline.py`` begins the next rounds. They append their records to the log in order, if
+   ``streaming/core/archive/overlap.py`` accepts them. Those records add the slices to the fold
+   (``streaming/core/tables/archive.py``).
+4. ``starts.py`` raises the start of each channel whose oldest slices have expired by age or size
+   (``streaming/core/archive/expiry.py``). The fold then drops those slices.
+5. In another task, ``merging.py`` merges small slices and rewrites objects in which half of the
+   bytes are no longer needed (``streaming/core/archive/merging.py``).
+6. ``compactor.py`` then compacts the channels that are due
+   (``streaming/core/archive/compaction.py``). One pass fills the key map
+   (``streaming/core/archive/key_map.py``), and a second rewrites the slices that lose a message.
+   The policy for compaction and retention by size comes from the topic's settings
+   (``streaming/core/channels/topic_policy.py``), and the coordinator writes it to the log of each
+   partition (``streaming/coordinator/policies.py``).
+
+``pace.py`` gives this work more of the event loop's time as its debt grows
+(``streaming/core/archive/pacing.py``). If copying still falls behind, ``slowing.py`` gives the
+heaviest topics a rate, which is enforced like a quota (``streaming/core/archive/slowing.py``). A
+log that has only ever had one channel is not copied, unless its policy needs slices.
+"""

@@ -1,1 +1,6 @@
-"""The background work of a pchannel leader: checkpoints, indexes, retention and metrics."""
+"""The background work of a pchannel leader: checkpoints, indexes, retention and metrics.
+
+``freeing.py`` trims the log behind the archive and deletes dead objects, by the rules of
+``streaming/core/archive/freeing.py``. It learns from ``client/space.py`` which part of the log
+would survive the loss of a buffer disk. A log without an archive is trimmed by ``retention.py``.
+"""

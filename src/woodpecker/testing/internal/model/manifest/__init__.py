@@ -1,1 +1,1 @@
-"""A model of the manifest under concurrent change, over ``core/transitions``."""
+"""A model of the manifest under concurrent change, over ``core/transitions.py``."""
