@@ -11,12 +11,12 @@ import pytest
 from tests.seeds import drawn
 from tests.tiers import size
 
-from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
 from woodpecker.testing.internal.faults.fight import fight
 from woodpecker.testing.internal.faults.kill import kill_loop
 from woodpecker.testing.internal.faults.outage import outages
 from woodpecker.testing.internal.faults.paused import paused
+from woodpecker.testing.internal.rig.report import Report
 
 AGAIN = "make kill-short"
 STORES = ("file", "directory", "object")

@@ -100,6 +100,12 @@ class Counter(Name):
         (),
         "objects written to the archive by copying, merging and compaction",
     )
+    STREAM_ARCHIVE_MERGED = (
+        "stream_archive_merged_slices",
+        "slices",
+        (),
+        "small slices of the archive that were merged into larger ones",
+    )
     STREAM_ARCHIVE_FREED = (
         "stream_archive_freed_bytes",
         "bytes",

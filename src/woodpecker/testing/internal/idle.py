@@ -23,7 +23,7 @@ from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.host.children import WOODPECKER
 from woodpecker.host.direct_http import open_directly
 from woodpecker.host.machine import cpu_seconds_of, rss_mb
-from woodpecker.testing.internal.faults.arena import say
+from woodpecker.testing.internal.rig.report import say
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.member import ClusterMember

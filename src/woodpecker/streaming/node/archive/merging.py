@@ -10,6 +10,7 @@ from msgspec import structs
 
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.observability import names
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
 from woodpecker.streaming.core.archive.records import Replacement, Slice
@@ -127,6 +128,8 @@ class Merger:
             found.clear()
             await store.write(new, self._pace)
             store.replace(changes, [new], policies)
+        if merged := sum(len(one.old) for one in changes if len(one.old) > 1):
+            self._leader.counts.add(names.Counter.STREAM_ARCHIVE_MERGED, merged)
 
     async def _replacement(
         self, job: _Job, found: Mapping[tuple[int, int], memoryview], new: NewObject

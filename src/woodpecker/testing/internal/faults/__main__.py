@@ -14,7 +14,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.archive_kills import archive_kills
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
 from woodpecker.testing.internal.faults.cluster_kill import cluster_kill_loop
 from woodpecker.testing.internal.faults.fight import fight
@@ -32,6 +31,7 @@ from woodpecker.testing.internal.faults.queues import QueuePlan, queues
 from woodpecker.testing.internal.faults.streaming import streaming
 from woodpecker.testing.internal.faults.streaming_members import streaming_members
 from woodpecker.testing.internal.faults.transactions import transactions
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.network import Network, why_not
 
 SKIPPED = 3

@@ -40,9 +40,9 @@ from woodpecker.testing.internal.faults.archive_load import (
     ArchiveLoad,
     by_key,
 )
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.leftovers import leftovers
 from woodpecker.testing.internal.faults.members import JOURNAL, environment
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host
 

@@ -13,7 +13,7 @@ from typing import Any
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.policy import Compaction
-from woodpecker.testing.internal.faults.arena import Report
+from woodpecker.testing.internal.rig.report import Report
 
 KEPT, STATE, EXPIRING, TRIMMED = "kept", "state", "expiring", "trimmed"
 NAMES = KEPT, STATE, EXPIRING, TRIMMED

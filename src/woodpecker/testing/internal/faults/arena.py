@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import sys
 import time
-from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -17,7 +15,7 @@ from typing import Any
 import woodpecker as wp
 from woodpecker.client.log import Log
 from woodpecker.core.ids import State
-from woodpecker.testing.checkers import Final, Violation, check
+from woodpecker.testing.checkers import Final, check
 from woodpecker.testing.history import Event, History, collect, decode_file
 from woodpecker.testing.internal.faults.job import Job
 from woodpecker.testing.internal.faults.leftovers import leftovers
@@ -25,6 +23,7 @@ from woodpecker.testing.internal.faults.mutants import MUTANTS
 from woodpecker.testing.internal.faults.payloads import item_of
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker, Workers
+from woodpecker.testing.internal.rig.report import Report
 
 LOG = "kill"
 LOG_OPTIONS = {"segment_max_bytes": 256 << 10, "segment_max_blocks": 40, "segment_max_age_s": 2}
@@ -34,44 +33,6 @@ END_S = 60.0
 PROGRESS_S = 60
 SWEEPS = 300
 MISHAP_CHARS = 1500
-HOPELESS = 20
-
-
-@dataclass(slots=True, kw_only=True)
-class Report:
-    """What a run did and found."""
-
-    title: str
-    seed: int
-    command: str
-    seconds: float = 0.0
-    counts: Counter[str] = field(default_factory=Counter)
-    violations: list[Violation] = field(default_factory=list)
-    table: str = ""  # for people; details: for programs
-    details: dict[str, Any] = field(default_factory=dict)
-
-    @property
-    def is_good(self) -> bool:
-        """Whether nothing was broken."""
-        return not self.violations
-
-    @property
-    def is_hopeless(self) -> bool:
-        """Whether going on makes no sense."""
-        return len(self.violations) >= HOPELESS
-
-    def fail(self, rule: str, text: str) -> None:
-        """Something is wrong that no history shows."""
-        self.violations.append(Violation(rule=rule, text=text))
-
-    def __str__(self) -> str:
-        lines = [f"{self.title}: seed {self.seed}, {self.seconds:.0f} s"]
-        if self.table:
-            lines.append(self.table)
-        lines += [f"  {count:9,}  {what}" for what, count in sorted(self.counts.items())]
-        lines += [f"  BROKEN {violation}" for violation in self.violations]
-        lines.append("  all invariants hold" if self.is_good else f"  again: {self.command}")
-        return "\n".join(lines)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -269,9 +230,3 @@ async def arena(
             report=report,
         )
         report.seconds = time.monotonic() - started
-
-
-def say(text: str) -> None:
-    """Tell the person who runs it."""
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()

@@ -7,8 +7,9 @@ import os
 import sys
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.places import RunStore
+from woodpecker.testing.internal.rig.report import Report
 
 TIMEOUT_S = 60
 

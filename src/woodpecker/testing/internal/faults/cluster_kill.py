@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena, say
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.lives import Lives
 from woodpecker.testing.internal.faults.nodes import Nodes
 from woodpecker.testing.internal.faults.outage import (
@@ -22,6 +22,7 @@ from woodpecker.testing.internal.faults.outage import (
 )
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.planted import program
+from woodpecker.testing.internal.rig.report import Report, say
 
 APPEND_TIMEOUT_MS = 5_000  # shorter than some outages, so that appends end in doubt
 STORE_SHARE = 0.2

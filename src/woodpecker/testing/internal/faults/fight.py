@@ -6,9 +6,10 @@ import asyncio
 import signal
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.planted import program
+from woodpecker.testing.internal.rig.report import Report
 
 LEAST_TAKEOVERS = 6
 OVERTIME_S = 120

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from woodpecker.app.streaming import connect
-from woodpecker.testing.internal.faults.arena import Report
+from woodpecker.testing.internal.rig.report import Report
 
 PACE_S = 0.1
 FLUSH_S = 150.0

@@ -31,7 +31,7 @@ from woodpecker.kafka.wire.records_api import (
     ProduceTopic,
 )
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
-from woodpecker.testing.internal.faults.arena import Report, say
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.process import LOOPBACK, ServerProcess, free_port
 
 TOPIC = "many"

@@ -7,9 +7,10 @@ import signal
 from dataclasses import dataclass
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena, say
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
+from woodpecker.testing.internal.rig.report import Report, say
 
 LIFE_S = (0.005, 0.4)  # of a writer under load
 STUCK_S = 2.0  # an opener that takes longer waits for a process that was stopped holding a lock

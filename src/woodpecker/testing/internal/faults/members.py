@@ -20,9 +20,9 @@ from pathlib import Path
 
 from woodpecker.app.streaming import connect
 from woodpecker.host.children import WOODPECKER
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.pauses import Watch
 from woodpecker.testing.internal.faults.stream_load import ChannelLoad
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.network import Network

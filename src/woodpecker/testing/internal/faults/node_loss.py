@@ -16,10 +16,11 @@ from typing import Any
 
 import woodpecker as wp
 from woodpecker.client.log import Log
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.load import Load, payload
 from woodpecker.testing.internal.faults.nodes import Nodes
 from woodpecker.testing.internal.faults.places import RunStore
+from woodpecker.testing.internal.rig.report import Report
 
 RESUME_S = 60.0
 WAIT_S = 3.0  # appends wait for so long before nodes come back

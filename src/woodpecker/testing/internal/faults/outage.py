@@ -8,9 +8,10 @@ import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
+from woodpecker.testing.internal.rig.report import Report
 from woodpecker.testing.servers.fault_proxy import Fault, FaultRule
 
 OUTAGE_S = (0.3, 3.0)

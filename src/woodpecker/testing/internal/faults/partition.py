@@ -15,11 +15,12 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena, say
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.cluster_kill import APPEND_TIMEOUT_MS
 from woodpecker.testing.internal.faults.lives import Lives
 from woodpecker.testing.internal.faults.nodes import Nodes
 from woodpecker.testing.internal.faults.places import STORES, RunStore
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.network import Network

@@ -10,9 +10,10 @@ from contextlib import closing
 from pathlib import Path
 
 from woodpecker.testing.checkers import check_after
-from woodpecker.testing.internal.faults.arena import Arena, Report, arena
+from woodpecker.testing.internal.faults.arena import Arena, arena
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
+from woodpecker.testing.internal.rig.report import Report
 from woodpecker.testing.servers.process import wait_until_stopped
 
 SLEEPS_AFTER_S = (0.005, 0.4)

@@ -26,7 +26,6 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.testing.internal.faults import queue_worker
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.members import JOURNAL
 from woodpecker.testing.internal.faults.places import TIED
 from woodpecker.testing.internal.faults.queue_history import History, QueueJob
@@ -43,6 +42,7 @@ from woodpecker.testing.internal.faults.queue_worker import (
     REJECTED,
     SLOW,
 )
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import ServerProcess
 

@@ -11,8 +11,8 @@ from woodpecker.app.streaming import connect
 from woodpecker.errors import Aborted, Fenced, WoodpeckerError
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.write.producer import Producer
-from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.pauses import Pause
+from woodpecker.testing.internal.rig.report import Report
 
 PARTS = 3  # messages of a transaction
 ABORT_SHARE = 0.2

@@ -21,10 +21,10 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.requests import DescribeCluster, Drain, Move
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.kafka_load import KafkaLoad
 from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.stream_load import ChannelLoad
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host
 from woodpecker.testing.servers.relay import Relay, listen_on

@@ -9,9 +9,9 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.places import TIED, RunStore
 from woodpecker.testing.internal.faults.streaming import STRIKES, Service, struck
+from woodpecker.testing.internal.rig.report import Report
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.relay import Relay, listen_on
 

@@ -23,7 +23,6 @@ from typing import Any
 import aiohttp
 
 from woodpecker.testing.internal.faults import transaction_worker
-from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.members import JOURNAL
 from woodpecker.testing.internal.faults.places import TIED
 from woodpecker.testing.internal.faults.transaction_load import (
@@ -34,6 +33,7 @@ from woodpecker.testing.internal.faults.transaction_load import (
     outcomes_in,
     violations,
 )
+from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import ServerProcess
 

@@ -1,0 +1,25 @@
+"""Lists and runs all scenarios: those of the package, and those that need this repository."""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+
+from woodpecker.testing.internal.rig.command import main
+
+# Importing a module registers its scenarios.
+MODULES = [
+    "woodpecker.testing.internal.faults.service_runs",
+]
+
+
+def release(commit):
+    from tests.integration.released_kit import released_env
+
+    return {"PYTHONPATH": released_env(commit)["PYTHONPATH"]}
+
+
+if __name__ == "__main__":
+    for module in MODULES:
+        import_module(module)
+    sys.exit(main("tests.faults", releases=release))
