@@ -6,9 +6,11 @@ import asyncio
 import gc
 import weakref
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from tests.unit.kafka.isolation_kit import Transactions
+from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.streaming.node.kit import VCID, consume, until
 from tests.unit.streaming.node.test_archive_holds import subscribe
 from tests.unit.streaming.node.test_archive_reading import (
@@ -20,6 +22,7 @@ from tests.unit.streaming.node.test_archive_reading import (
 )
 from tests.unit.streaming.node.test_archive_rounds import (
     OTHER,
+    QUICK,
     archived,
     copied,
     shared_log,
@@ -28,9 +31,11 @@ from tests.unit.streaming.node.test_archive_rounds import (
 from tests.unit.streaming.node.test_kafka import opened
 
 from woodpecker.errors import Unavailable
+from woodpecker.streaming import standalone
 from woodpecker.streaming.core.archive import overlap, pacing, timing
 from woodpecker.streaming.core.batch_meta import Delete, Keep
 from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read import moving_starts
 from woodpecker.streaming.node.read.lineage import Lineage
@@ -310,6 +315,34 @@ async def test_the_backlog_after_a_failover_is_read_with_one_reader(monkeypatch)
         assert len(uploads.objects) >= 15
         assert len(readers) == 1
         assert await archived(second) == numbered(*values)
+
+
+@on_virtual_time
+async def test_only_two_logs_are_read_from_the_store_at_once(monkeypatch):
+    settings = replace(standalone.SETTINGS, pchannels=4, **QUICK)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+    monkeypatch.setattr(standalone, "PCHANNELS", 4)
+    waiting, answers, block_at = [], asyncio.Event(), LogScan._block_at
+
+    async def held(scan, *seqs):
+        waiting.append(scan)
+        await answers.wait()
+        return await block_at(scan, *seqs)
+
+    monkeypatch.setattr(LogScan, "_block_at", held)
+    async with a_service() as service:
+        wire, leaders = service.connect(), [one.serving for one in service.node.owners.values()]
+        # After a restart, the tail buffers have none of the backlog.
+        monkeypatch.setattr(type(leaders[0].tail), "batches", lambda *_: [])
+        await wire.create("orders", partitions=8)
+        for index in range(8):
+            assert not (await wire.produce("orders", batch(b"a"), index)).error_code
+        await until(lambda: waiting)
+        await asyncio.sleep(10 * ROUND_S)
+        assert len(waiting) == 2
+        answers.set()
+        await until(lambda: not any(one.sequencer.fold.uncopied for one in leaders))
+        assert len(set(waiting)) == 4
 
 
 def watch_readers(monkeypatch):

@@ -19,6 +19,9 @@ IDLE_SHARE = 0.8  # the least while no producer is active
 LONGEST_STEP_MS = 4.0
 FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
 SLOW_UPLOAD_MS = 5_000.0
+# Each log that rounds read from the store has a window of requests in flight. On a store that is at
+# its limit, every write would wait behind all of them [C434].
+MOST_FETCHING_LOGS = 2
 
 
 class Work(Enum):

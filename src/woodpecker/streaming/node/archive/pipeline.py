@@ -66,7 +66,8 @@ class Pipeline:
 
         Raises: Refused, WoodpeckerError: a round failed, and the later ones were given up.
         """
-        async with aclosing(LogScan(self._leader)) as scan:
+        fetching = self._leader.context.archive_budget.fetching
+        async with aclosing(LogScan(self._leader, fetching)) as scan:
             await self._run(scan)
 
     async def _run(self, scan: LogScan) -> None:

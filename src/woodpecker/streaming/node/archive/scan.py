@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import AsyncExitStack, aclosing
 from itertools import dropwhile, islice
@@ -23,10 +24,14 @@ class LogScan:
     Batches come from the tail buffer whenever it has them. A range that begins where the last one
     was left continues with the same reader, so that its read-ahead is not thrown away. The cache of
     runs is bypassed, because it belongs to consumers.
+
+    Args:
+        permit: is held from a range's first read of the store until that range is left.
     """
 
-    def __init__(self, leader: PchannelLeader) -> None:
+    def __init__(self, leader: PchannelLeader, permit: asyncio.Semaphore | None = None) -> None:
         self._leader = leader
+        self._permit = permit
         self._closing = AsyncExitStack()
         self._open: tuple[Batches, Batch] | None = None  # the reader, and its last block
 
@@ -38,19 +43,24 @@ class LogScan:
         Raises: OutOfRange if the log was trimmed; Corrupt, Unavailable.
         """
         pace.start()
-        while begin < end:
-            if step := self._leader.tail.batches(range(begin, end), BATCHES_A_STEP, BYTES_A_STEP):
-                last = step[-1]
-                begin = last.meta.end if isinstance(last, LogBatch) else last.seq + 1
-                yield step
-                await pace.rest()
-                continue
-            block = await self._block_at(begin, end)
-            pace.start()
-            for step in self._steps_in(block, begin):
-                yield step
-                await pace.rest()
-            begin = block.end_seq
+        tail, missing = self._leader.tail, self._permit
+        async with AsyncExitStack() as held:
+            while begin < end:
+                if step := tail.batches(range(begin, end), BATCHES_A_STEP, BYTES_A_STEP):
+                    last = step[-1]
+                    begin = last.meta.end if isinstance(last, LogBatch) else last.seq + 1
+                    yield step
+                    await pace.rest()
+                    continue
+                if missing is not None:
+                    await held.enter_async_context(missing)
+                    missing = None
+                block = await self._block_at(begin, end)
+                pace.start()
+                for step in self._steps_in(block, begin):
+                    yield step
+                    await pace.rest()
+                begin = block.end_seq
         await self.aclose()
 
     async def aclose(self) -> None:
