@@ -27,6 +27,7 @@ class GuardedSender(BlockSender, Protocol):
 
     def can_send_empty(self) -> bool: ...
     def send_empty(self) -> None: ...
+    def is_unawaited(self) -> bool: ...
     def settle_held(self, blocks: Sequence[InFlight], cause: WoodpeckerError | None) -> None: ...
 
 
@@ -53,13 +54,18 @@ class EmptySegmentGuard:
             self._timer = self._committer.loop.call_later(after_ms / 1000, self._leave_evidence)
 
     def _leave_evidence(self) -> None:
-        committer = self._committer
-        if self._chain.has_blocks or committer.error is not None:
+        committer, chain = self._committer, self._chain
+        if chain.current is None or committer.error is not None:
             return
-        self.watch(RETRY_MS)
-        if not committer.can_send_empty():
+        if chain.has_blocks and not committer.is_unawaited():
             return
-        if self._chain.may_be_forgotten():
+        self.watch(min(RETRY_MS, chain.options.append_timeout_ms / 2))
+        if chain.has_blocks:
+            # An outage must not end a writer that nobody has asked to write.
+            chain.current.restart_timeout()
+        elif not committer.can_send_empty():
+            return
+        elif chain.may_be_forgotten():
             self.check()
         else:
             committer.send_empty()
@@ -94,8 +100,7 @@ class EmptySegmentGuard:
     async def _check(self) -> None:
         committer = self._committer
         try:
-            async with asyncio.timeout(self._chain.options.append_timeout_ms / 1000):
-                await self._confirm()
+            await self._confirm_in_time()
         except TimeoutError:
             text = (
                 f"log {committer.name!r}: the first block of its segment is late, and "
@@ -106,6 +111,15 @@ class EmptySegmentGuard:
                 committer.refuse_waiting(NotWritten(f"{text}; try again later"))
         except WoodpeckerError as error:
             self._end(error)
+
+    async def _confirm_in_time(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(self._chain.options.append_timeout_ms / 1000):
+                    return await self._confirm()
+            except TimeoutError:
+                if not self._committer.is_unawaited():
+                    raise
 
     async def _confirm(self) -> None:
         while True:

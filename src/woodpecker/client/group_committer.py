@@ -432,6 +432,13 @@ class GroupCommitter:
         # No roll follows, or an idle log with tiny segments would never come to rest.
         self._send(Pending(self.visible, first_ms=now_ms, before_us=before_us), segment, now_ms)
 
+    def is_unawaited(self) -> bool:
+        """Whether the only block in flight is the empty one, and no caller waits behind it."""
+        if len(self._in_flight) != 1 or self.queue.drafts or self._shut:
+            return False
+        sent = self._in_flight[0]
+        return not (sent.block.header.count or sent.draft.futures)
+
     def settle_held(self, blocks: Sequence[InFlight], cause: WoodpeckerError | None) -> None:
         """Acknowledge durable blocks that were held back, or fail them with an unknown outcome."""
         for sent in blocks:

@@ -104,6 +104,9 @@ class SegmentWriter(Protocol):
             OutcomeUnknown: the store failed permanently, or ``append_timeout_ms`` passed.
         """
 
+    def restart_timeout(self) -> None:
+        """Give the blocks in flight their whole ``append_timeout_ms`` again."""
+
     async def finish(self, end: End) -> None:
         """End the segment at E = ``end``. All submitted blocks must have been acknowledged.
 

@@ -364,6 +364,9 @@ class FaultySegmentWriter:
             real.add_done_callback(lambda _: _copy(real, answer))
         return answer
 
+    def restart_timeout(self) -> None:
+        self._inner.restart_timeout()
+
     async def finish(self, end: End) -> None:
         self._faults.left.append("finish")
         await self._inner.finish(end)

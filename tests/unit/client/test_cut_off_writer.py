@@ -17,6 +17,7 @@ from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.testing.sim.world import World
 
 MODES = ["object", "quorum"]
+NODES = ["n1", "n2", "n3"]
 
 
 def run(scenario, mode, **options):
@@ -85,3 +86,41 @@ def test_an_idle_writer_writes_one_empty_block_and_then_rests(mode):
         assert (await log.trim(1)).trim_point == 1
 
     run(scenario, mode, segment_max_blocks=1, segment_max_age_s=10)
+
+
+def cut_off_from_data(world):
+    world.to_objects.cut_off["w"] = Fault.REFUSING
+    for node in NODES:
+        world.network.cut("w", node)
+
+
+@pytest.mark.parametrize("metadata_away_s", [0, 200])
+@pytest.mark.parametrize("mode", MODES)
+def test_an_idle_writer_survives_an_outage_that_holds_up_its_empty_block(mode, metadata_away_s):
+    async def scenario(world, writer, rival, _put_back):
+        cut_off_from_data(world)
+        world.to_records.cut_off["w"] = Fault.REFUSING
+        await asyncio.sleep(200)
+        world.to_objects.cut_off.clear()
+        for node in NODES:
+            world.network.heal("w", node)
+        await asyncio.sleep(metadata_away_s)
+        world.to_records.cut_off.clear()
+        assert await writer.append(b"two") == 1
+        await writer.close()
+        assert [one.payload async for one in (await rival.open_log("a")).read()] == [b"one", b"two"]
+
+    run(scenario, mode)
+
+
+@pytest.mark.parametrize("call", ["append", "flush", "close"])
+@pytest.mark.parametrize("mode", MODES)
+def test_whoever_waits_behind_an_empty_block_gets_an_error_in_time(mode, call):
+    async def scenario(world, writer, _rival, _put_back):
+        cut_off_from_data(world)
+        await asyncio.sleep(200)
+        waiting = writer.append(b"two") if call == "append" else getattr(writer, call)()
+        with pytest.raises(wp.WoodpeckerError):
+            await asyncio.wait_for(waiting, 70)
+
+    run(scenario, mode)

@@ -115,7 +115,7 @@ def open_writers_limit() -> int:
     return max(8, min(MOST_OPEN_WRITERS, open_files_limit() // 12))
 
 
-class _Job(Struct, frozen=True, eq=False):
+class _Job(Struct, eq=False):
     block: PackedBlock
     future: asyncio.Future[None]
     deadline_ms: float
@@ -378,6 +378,11 @@ class FileWriter:
             f"{self._appender.file.path}: a write was not durable within {self._timeout_ms} ms, and this writer ends; "
             "check the disk, open a new writer, then call writer.resolve()"
         )
+
+    def restart_timeout(self) -> None:
+        """See ``SegmentWriter``."""
+        for job in self._jobs:
+            job.deadline_ms = self._disk.runtime.monotonic_ms() + self._timeout_ms
 
     async def finish(self, end: End) -> None:
         assert not self._jobs, "finish() comes after the last acknowledgement"

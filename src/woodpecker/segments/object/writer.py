@@ -109,6 +109,11 @@ class ObjectSegmentWriter:
         self._advance(rules.Submit(number=number))
         return future
 
+    def restart_timeout(self) -> None:
+        """See ``SegmentWriter``."""
+        for sent in self._sent.values():
+            sent.since_ms = self._runtime.monotonic_ms()
+
     async def finish(self, end: End) -> None:
         """Create the end mark at E + 1, so that nobody can add another block [L8]."""
         if self._ended is not None:

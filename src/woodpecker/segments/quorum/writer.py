@@ -202,6 +202,11 @@ class QuorumSegmentWriter:
             self._is_leaving = True
         return future
 
+    def restart_timeout(self) -> None:
+        """See ``SegmentWriter``."""
+        for block in self._blocks.values():
+            block.since_ms = self._watch.runtime.monotonic_ms()
+
     async def finish(self, end: End) -> None:
         """End the segment at E. No fence is needed, because no other writer has this epoch."""
         if self._ended is not None:
