@@ -19,6 +19,7 @@ def a_run(mb_s=lambda _: 60, debt_mb=lambda _: 100, errors=0):
     ("offered", "run", "expected"),
     [
         (60, {}, []),
+        (0.002, {"mb_s": lambda _: 0.002, "debt_mb": lambda s: s * 0.002}, []),
         (60, {"debt_mb": lambda s: (s - 1) % 60 * 60}, []),
         (60, {"debt_mb": lambda s: min(s, 100) * 60}, []),
         (60, {"debt_mb": lambda s: s * 4}, ["the debt still grew by 4.0 MB/s"]),

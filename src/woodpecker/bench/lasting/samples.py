@@ -10,6 +10,8 @@ from woodpecker.bench.figures import latency_figures
 LEAST_RATE_SHARE = 0.95  # of the offered rate
 LEAST_SETTLED_SHARE = 0.8  # of the rate just before, if producers send as fast as they can
 MOST_GROWTH_SHARE = 0.05  # of the acknowledged rate
+# A light load waits minutes for its next round, and its debt grows until then.
+HARMLESS_DEBT_MB = 32
 
 # Each figure with its count and its unit. A server that lacks a count has no such figure.
 RATES = {
@@ -110,7 +112,8 @@ def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:
         earlier, later = (_rate(half, "acknowledged") / 1e6 for half in halves)
         if later < LEAST_SETTLED_SHARE * earlier:
             found.append(f"the rate still dropped, from {earlier:.1f} to {later:.1f} MB/s")
-    if (growth := figures.get("debt_growth_mb_s", 0)) > MOST_GROWTH_SHARE * mb_s:
+    growth = figures.get("debt_growth_mb_s", 0)
+    if growth > MOST_GROWTH_SHARE * mb_s and figures["debt_mb"] > HARMLESS_DEBT_MB:
         found.append(f"the debt still grew by {growth:.1f} MB/s")
     if errors := samples[-1].counts["errors"]:
         found.append(f"the clients had {errors:,.0f} errors")
