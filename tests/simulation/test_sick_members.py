@@ -9,12 +9,13 @@ import pytest
 from tests.simulation.mutant_kit import find_mutant, likeliest_first
 
 from woodpecker.streaming import settings
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.testing.internal.kafka_sim.ailments import OF_LINKS, OF_STORE, ailing
 from woodpecker.testing.internal.kafka_sim.ledger import Topic
 from woodpecker.testing.internal.kafka_sim.plan import KEPT, ailing_plan
 from woodpecker.testing.internal.kafka_sim.run import KafkaCourse
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.internal.stream_sim.course import run_course
 from woodpecker.testing.internal.stream_sim.town import SlotDialer, created
 from woodpecker.testing.sim.weather import Fault
@@ -119,10 +120,9 @@ class Cluster:
             await store.open()
             roles = Roles(coordinator=True, node="" if name == "alone" else name)
             dialer = SlotDialer(self.town, name)
-            member = Member(store, dialer, roles, address=name, settings=SETTINGS)
+            member = SimulatedMember(store, self.town.streams, name, SETTINGS, roles, dialer=dialer)
             if name == old:
                 member.node.checkups = member.node._statuses._checkups = None
-            self.town.streams.serve(name, member.services, runtime=machine.runtime)
             await member.start()
             self.members[name] = member
             await asyncio.sleep(0.1)

@@ -21,8 +21,8 @@ from woodpecker.client.client import Client
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 SIZE, AT_ONCE = 16_384, 64
 LOGS = CHANNELS = 4
@@ -147,9 +147,6 @@ async def _fill_logs(client: Client, volume_bytes: int) -> None:
 async def _fill_channels(client: Client, volume_bytes: int) -> None:
     name, runtime, payloads = standalone.NAME, client.environment.runtime, Payloads(SIZE)
     network = MemoryNetwork(runtime)
-    roles = Roles(coordinator=True, node=name)
-    member = Member(client, network.dialer(name), roles, address=name, settings=SETTINGS)
-    server = network.serve(name, member.services)
 
     async def send(user: StreamingClient, number: int) -> None:
         channel = await user.create_channel(f"channel{number}", exist_ok=True)
@@ -163,16 +160,12 @@ async def _fill_channels(client: Client, volume_bytes: int) -> None:
                     await few.send_many(payloads.take(1))
                 sent += count
 
-    try:
-        await member.start()
+    async with SimulatedMember(client, network, name, SETTINGS):
         async with StreamingClient(network.dialer("client"), [name], runtime=runtime) as user:
             await asyncio.gather(*(send(user, number) for number in range(CHANNELS)))
         await _until_quiet(client)
         if not await (await client.open_log("stream.p0")).objects.list("archive/"):
             raise Unavailable("the channels of the benchmark were not archived")
-    finally:
-        await member.stop()
-        await server.close()
 
 
 async def _until_quiet(client: Client) -> None:

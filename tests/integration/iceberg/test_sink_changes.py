@@ -26,10 +26,10 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.splits.slots import slot_of
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 PAGE = "docs/guides/iceberg.md"
 NODE = "n"
@@ -41,7 +41,7 @@ class Service:
 
     def __init__(self, stack, directory):
         self._stack, self._backup = stack, directory / "backup"
-        self.store = self.network = self.member = self.native = self._server = None
+        self.store = self.network = self.member = self.native = None
         self.settings = SETTINGS
 
     async def open(self):
@@ -49,16 +49,13 @@ class Service:
         self.network = MemoryNetwork(self.store.environment.runtime)
 
     async def start(self):
-        roles, dialer = Roles(coordinator=True, node=NODE), self.network.dialer(NODE)
-        self.member = Member(self.store, dialer, roles, address=NODE, settings=self.settings)
-        self._server = self.network.serve(NODE, self.member.services)
+        self.member = SimulatedMember(self.store, self.network, NODE, self.settings)
         await self.member.start()
 
     async def stop(self):
         if self.member is not None:
             member, self.member = self.member, None
             await member.stop()
-            await self._server.close()
 
     async def connect(self, user=None, **options):
         dialer = self.network.dialer(*((user, Principal(who=Who(user=user))) if user else ()))

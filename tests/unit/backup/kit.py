@@ -11,8 +11,9 @@ import pytest
 from woodpecker.app import backup, client
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 
 async def back_up(store, directory, meanwhile=None, *, after=None):
@@ -59,17 +60,9 @@ class Address:
             self._network.dialer("client"), ["here"], runtime=self._network.runtime
         )
 
-    @asynccontextmanager
-    async def serving(self, store, host=""):
-        roles, dialer = Roles(coordinator=True, node="n1", host=host), self._network.dialer("here")
-        member = Member(store, dialer, roles, address="here", settings=standalone.SETTINGS)
-        server = self._network.serve("here", member.services)
-        await member.start()
-        try:
-            yield
-        finally:
-            await member.stop()
-            await server.close()
+    def serving(self, store, host=""):
+        roles = Roles(coordinator=True, node="n1", host=host)
+        return SimulatedMember(store, self._network, "here", standalone.SETTINGS, roles)
 
 
 async def send(channel, numbers, **options):

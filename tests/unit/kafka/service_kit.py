@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import itertools
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from woodpecker.app import client
 from woodpecker.codec.kafka_records import Record, head_with, pack, read_head, unpack
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
-from woodpecker.kafka.backend.administration import ClusterAdministration
-from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.backend.lookup import LedPartitions
-from woodpecker.kafka.backend.queues import ShareQueues
-from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.connection import KafkaConnection, Shared
-from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
@@ -159,33 +151,15 @@ class Service:
 
     cluster_id = "test"
 
-    def __init__(self, store, service, native):
+    def __init__(self, store, service, native, parts):
         self.native, self.runtime = native, store.environment.runtime
         self.records = StreamRecords(store.environment.catalog.store, self.runtime)
         self.node, env = service._member.node, native._env
         self._coordinator = service._member.coordinator
-        ask = functools.partial(ask_home, env)
-        groups = LedGroups(self.node, self.records, env.routing.owner, ask)
+        context = start_backend(parts, service._member, env, self.records, self)
+        self.context = replace(context, feature_level=KnownLevel(self.records, self.runtime).get)
         self.server = KafkaServer(self.runtime)
-        partitions = LedPartitions(self.node)
-        topics = ChannelTopics(env, self.node.catalog.copy)
-        self.context = RequestContext(
-            session=KafkaConnectionState(listener="", host=""),
-            runtime=self.runtime,
-            topics=topics,
-            administration=ClusterAdministration(self.node, topics),
-            partitions=partitions,
-            transactions=LedTransactions(self.node, partitions),
-            queues=ShareQueues(env, groups, partitions),
-            groups=groups,
-            coordinator=GroupCoordinator(self.runtime, groups),
-            brokers=self,
-            authorizer=service._member.authorizer,
-            access=service._member.access,
-            quotas=self.node.quotas,
-            report_producers=self.node.report_producers,
-            feature_level=KnownLevel(self.records, self.runtime).get,
-        )
+        parts.push_async_callback(self.server.close)
 
     @property
     def catalog(self):
@@ -233,24 +207,16 @@ class Service:
 
 @asynccontextmanager
 async def service_on(store):
-    async with Standalone(store) as inner, inner.connect() as native:
-        service = Service(store, inner, native)
-        context = service.context
-        context.groups.start()
-        context.coordinator.start()
-        await service.server.serve(context)
+    async with Standalone(store) as inner, inner.connect() as native, AsyncExitStack() as parts:
+        service = Service(store, inner, native, parts)
+        await service.server.serve(service.context)
         for turn in itertools.count():
             owners = service.node.owners.values()
             if sum(one.serving is not None for one in owners) >= standalone.PCHANNELS:
                 break
             assert turn < 1_000, "the service did not start"
             await service.runtime.sleep_ms(50)
-        try:
-            yield service
-        finally:
-            await service.server.close()
-            await context.coordinator.close()
-            await context.groups.close()
+        yield service
 
 
 def a_store():

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import functools
 import itertools
 import struct
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 from crc32c import crc32c
@@ -12,16 +12,10 @@ from tests.unit.kafka.service_kit import Wire, batch, produce_request
 from tests.unit.streaming.node.kit import Site
 
 from woodpecker.codec.kafka_records import CONTROL, TRANSACTIONAL, read_head, unpack
-from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.backend.lookup import LedPartitions
-from woodpecker.kafka.backend.queues import ShareQueues
-from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire import groups_api, records_api
 from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.errors import Error
@@ -29,12 +23,12 @@ from woodpecker.metadata.memory import MemoryRecords
 from woodpecker.storage.memory import MemoryBucket
 from woodpecker.streaming import requests, standalone
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.core.groups.records import home_of
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime
 
 LOGS = 4
@@ -76,16 +70,13 @@ class Broker:
 
     def __init__(self, cluster, name):
         self.cluster, self.name, self.site = cluster, name, cluster.site()
-        self.server = None
+        self.server, self._parts = None, AsyncExitStack()
 
     async def start(self, *, has_kafka=True):
         site, network, name = self.site, self.cluster.network, self.name
         await site.client.open()
         roles = Roles(coordinator=True) if name == HEAD else Roles(node=name)
-        self.member = Member(
-            site.client, network.dialer(name), roles, address=name, settings=SETTINGS
-        )
-        self._served = network.serve(name, self.member.services, runtime=site.runtime)
+        self.member = SimulatedMember(site.client, network, name, SETTINGS, roles)
         await self.member.start()
         self.node = self.member.node
         if has_kafka and name != HEAD:
@@ -94,27 +85,15 @@ class Broker:
 
     async def _serve_kafka(self):
         runtime, dialer = self.site.runtime, self.cluster.network.dialer(self.name)
-        self._native = await StreamingClient(dialer, [HEAD], runtime=runtime).__aenter__()
-        env, records = self._native._env, StreamRecords(self.site.store, runtime)
-        groups = LedGroups(self.node, records, env.routing.owner, functools.partial(ask_home, env))
-        partitions = LedPartitions(self.node)
-        self.context = RequestContext(
-            session=KafkaConnectionState(listener="", host=""),
-            runtime=runtime,
-            topics=ChannelTopics(env),
-            partitions=partitions,
-            queues=ShareQueues(env, groups, partitions),
-            groups=groups,
-            coordinator=GroupCoordinator(runtime, groups, BrokerSettings(first_wait_ms=0)),
-            brokers=self.cluster,
-            authorizer=self.member.authorizer,
-            transactions=LedTransactions(self.node, partitions),
-            feature_level=KnownLevel(records, runtime).get,
-            since_departure_ms=Moves(env.routing, runtime).since_departure_ms,
-        )
-        groups.start()
-        self.context.coordinator.start()
+        self._native = StreamingClient(dialer, [HEAD], runtime=runtime)
+        env = (await self._parts.enter_async_context(self._native)).environment
+        records, settings = StreamRecords(self.site.store, runtime), BrokerSettings(first_wait_ms=0)
+        context = start_backend(self._parts, self.member, env, records, self.cluster, settings)
+        # A member that is cut off keeps its clients, so that tests can ask a stale leader.
+        context = replace(context, has_stepped_aside=lambda: False)
+        self.context = replace(context, feature_level=KnownLevel(records, runtime).get)
         self.server = KafkaServer(runtime)
+        self._parts.push_async_callback(self.server.close)
         await self.server.serve(self.context)
 
     def leader(self, pchannel):
@@ -126,13 +105,8 @@ class Broker:
         return Wire(self.server.connect(""), "test")
 
     async def stop(self):
-        if self.server is not None:
-            await self.server.close()
-            await self.context.coordinator.close()
-            await self.context.groups.close()
-            await self._native.__aexit__(None, None, None)
+        await self._parts.aclose()
         await self.member.stop()
-        await self._served.close()
 
 
 class Cluster:

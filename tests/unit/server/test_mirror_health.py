@@ -56,7 +56,7 @@ async def test_a_leader_that_does_not_answer_hides_only_its_own_topics():
         for name in "tu":
             mirrors = (await Copier(cluster.client, name).create()).mirrors
         topics = await mirrors.topics()
-        await cluster.servers["b"].close()
+        await cluster.members["b"].server.close()
         found = await asyncio.wait_for(mirrors_among(mirrors, topics, 0), 5)
         assert sorted(one.state for one in found.values()) == ["copying", "unknown"]
 

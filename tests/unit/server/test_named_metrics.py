@@ -27,7 +27,7 @@ from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.splits.slots import slot_of
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.meters.board import OTHERS, choose
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node import partition_ends
@@ -36,6 +36,7 @@ from woodpecker.streaming.requests.groups import ListEnds
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 GROUP_LAG, LAG = "kafka_group_lag_messages", "subscription_lag_messages"
@@ -48,16 +49,13 @@ class Cluster:
         self.runtime = VirtualRuntime()
         self.network = MemoryNetwork(self.runtime)
         self.tally = Tally("test", 0)
-        self.members, self.meters, self.servers = {}, {}, {}
+        self.members, self.meters = {}, {}
 
     async def start(self, name, store, stack):
         dialer, runtime, settings = self.network.dialer(name), self.runtime, self.settings
         roles = Roles(coordinator=name == "a", node=name)
-        member = Member(store, dialer, roles, address=name, settings=settings, observer=self.tally)
-        self.members[name], self.servers[name] = member, self.network.serve(name, member.services)
-        stack.push_async_callback(self.servers[name].close)
-        await member.start()
-        stack.push_async_callback(member.stop)
+        member = SimulatedMember(store, self.network, name, settings, roles, observer=self.tally)
+        self.members[name] = await stack.enter_async_context(member)
         env = Environment(
             runtime=runtime,
             dialer=dialer,
@@ -188,11 +186,11 @@ async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_m
         await cluster.commit("g", "t", {0: 0})
         assert await cluster.soon(GROUP_LAG, "group") == {"g": 30}
         assert cluster.now("stream_member_down", "member") == {"a": 0, "b": 0}
-        await cluster.servers[cluster.leaders()["p1"].context.node].close()
+        await cluster.members[cluster.leaders()["p1"].context.node].server.close()
         assert await cluster.soon(GROUP_LAG, "group") == {"g": 30}
         assert cluster.now("kafka_group_lag_missing_logs") == {"": 1}
         await cluster.members["b"].node.abandon()
-        await cluster.servers["b"].close()
+        await cluster.members["b"].server.close()
         await asyncio.sleep(60)
         assert cluster.now("stream_member_down", "member") == {"a": 0}, "it has no journal"
         assert cluster.now("stream_missing_nodes") == {"": 1}
@@ -211,7 +209,7 @@ async def test_a_partition_that_was_split_off_counts_once_while_its_parent_does_
         await cluster.members[parent.context.node].node.manage(request)
         await asyncio.sleep(0.5)
         assert "p5000" in cluster.leaders()
-        await cluster.servers[parent.context.node].close()
+        await cluster.members[parent.context.node].server.close()
         assert await cluster.soon(GROUP_LAG, "group") == {"g": 40}
 
 

@@ -22,11 +22,11 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.moves import MOVE_MS
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 TOPIC, PARTITIONS = "orders", 3
 
@@ -51,11 +51,8 @@ class Cluster:
     async def start(self, name):
         runtime, parts = self.bucket.runtime, self._parts.setdefault(name, AsyncExitStack())
         store = await parts.enter_async_context(self.bucket.connect())
-        roles, dialer = Roles(coordinator=True, node=name), self.network.dialer(name)
-        member = Member(store, dialer, roles, address=name, settings=DEFAULTS)
-        parts.push_async_callback(self.network.serve(name, member.services).close)
-        parts.push_async_callback(member.stop)
-        await member.start()
+        member = SimulatedMember(store, self.network, name, DEFAULTS)
+        await parts.enter_async_context(member)
         metadata = store.environment.catalog.store
         proven = ProvenDialer(self.network.dialer(f"kafka of {name}"), metadata, runtime, name)
         client = await parts.enter_async_context(StreamingClient(proven, [name], runtime=runtime))

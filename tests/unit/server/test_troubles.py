@@ -24,9 +24,10 @@ from woodpecker.server.roles.troubles import Troubles
 from woodpecker.streaming.auth.audit import PREFIX
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.access import events
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 pytestmark = pytest.mark.deep
@@ -48,13 +49,9 @@ class Cluster:
 
     async def start(self, name, stack):
         client = await stack.enter_async_context(self.sites[name].client)
-        member = self.members[name] = Member(
-            client, self.network.dialer(name), Roles(coordinator=name == "a", node=name),
-            address=name, settings=SETTINGS, keyring=Keyring(ACCESS, self.runtime),
-        )  # fmt: skip
-        stack.push_async_callback(self.network.serve(name, member.services).close)
-        await member.start()
-        stack.push_async_callback(member.stop)
+        roles, keyring = Roles(coordinator=name == "a", node=name), Keyring(ACCESS, self.runtime)
+        member = SimulatedMember(client, self.network, name, SETTINGS, roles, keyring=keyring)
+        self.members[name] = await stack.enter_async_context(member)
         return member
 
     async def store(self):

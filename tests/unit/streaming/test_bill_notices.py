@@ -9,14 +9,12 @@ from dataclasses import replace
 import pytest
 
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.members import NAMES, send_steadily
+from woodpecker.bench.distant.members import NAMES, member_on, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
-from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -31,20 +29,8 @@ def under_load(*options):
         network, members = MemoryNetwork(bucket.runtime), []
         async with AsyncExitStack() as stack:
             for name, chosen in zip(NAMES, options, strict=True):
-                tally = Tally("streaming", 0.0)
-                store = await stack.enter_async_context(bucket.connect(observer=tally))
-                member = Member(
-                    store,
-                    network.dialer(name),
-                    Roles(coordinator=True, node=name),
-                    address=name,
-                    settings=replace(DEFAULTS, **chosen),
-                    spent=tally.spent,
-                )
-                stack.push_async_callback(network.serve(name, member.services).close)
-                stack.push_async_callback(member.stop)
-                await member.start()
-                members.append(member)
+                member = member_on(bucket, network, name, replace(DEFAULTS, **chosen))
+                members.append(await stack.enter_async_context(member))
             client = StreamingClient(network.dialer("client"), NAMES, runtime=bucket.runtime)
             await stack.enter_async_context(client)
             channel = await client.create_channel("orders", partitions=6)

@@ -15,9 +15,9 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, User, Who
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
@@ -33,22 +33,15 @@ async def service(names):
     async with wp.connect("memory://", runtime=runtime) as store:
         access = access_of(store)
         await access.add_key("ann", grants=grants(names), with_key=False)
-        roles = Roles(coordinator=True, node="n")
-        member = Member(store, network.dialer("n"), roles, address="n", settings=SETTINGS)
-        server = network.serve("n", member.services)
-        await member.start()
         as_ann = network.dialer("ann", Principal(who=Who(user="ann")))
-        try:
-            async with (
-                StreamingClient(as_ann, ["n"], runtime=runtime) as ann,
-                StreamingClient(network.dialer(), ["n"], runtime=runtime) as admin,
-            ):
-                await admin.create_channel("db", partitions=2)
-                await admin.create_channel("db:5432")
-                yield ann, admin, access
-        finally:
-            await member.stop()
-            await server.close()
+        async with (
+            SimulatedMember(store, network, "n", SETTINGS),
+            StreamingClient(as_ann, ["n"], runtime=runtime) as ann,
+            StreamingClient(network.dialer(), ["n"], runtime=runtime) as admin,
+        ):
+            await admin.create_channel("db", partitions=2)
+            await admin.create_channel("db:5432")
+            yield ann, admin, access
 
 
 async def send(channel, payload=b"x"):

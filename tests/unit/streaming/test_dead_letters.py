@@ -21,10 +21,11 @@ from woodpecker.streaming.client.queues import redrive
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.channels.partitioning import partition_of
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 DEAD = b"woodpecker.dead."
@@ -39,12 +40,8 @@ async def two_members(observer=SILENT, **settings):
     async with wp.connect("memory://", runtime=runtime) as store, AsyncExitStack() as stack:
         for name in ("a", "b"):
             roles = Roles(coordinator=name == "a", node=name)
-            member = Member(
-                store, network.dialer(name), roles, address=name, settings=chosen, observer=observer
-            )
-            stack.push_async_callback(network.serve(name, member.services).close)
-            await member.start()
-            stack.push_async_callback(member.stop)
+            member = SimulatedMember(store, network, name, chosen, roles, observer=observer)
+            await stack.enter_async_context(member)
         client = StreamingClient(network.dialer(), ["a"], runtime=runtime, settings=chosen)
         async with client:
             yield SimpleNamespace(client=client, network=network, access=access_of(store))

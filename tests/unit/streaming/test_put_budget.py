@@ -9,11 +9,10 @@ from dataclasses import replace
 import pytest
 
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.members import send_steadily
+from woodpecker.bench.distant.members import member_on, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.client.writer import pacer_of
 from woodpecker.server.console.attention import needs_of
-from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES
@@ -21,7 +20,6 @@ from woodpecker.streaming.coordinator.term import LEVEL_MS
 from woodpecker.streaming.core.cluster.put_budget import cost_of, intervals
 from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster
@@ -43,19 +41,9 @@ class Cluster:
 
     async def start(self, names, **options):
         for name in names:
-            tally, stack = Tally("streaming", 0.0), self.stacks.setdefault(name, AsyncExitStack())
-            store = await stack.enter_async_context(self.bucket.connect(observer=tally))
-            member = self.members[name] = Member(
-                store,
-                self.network.dialer(name),
-                Roles(coordinator=True, node=name),
-                address=name,
-                settings=replace(DEFAULTS, **options),
-                spent=tally.spent,
-            )
-            stack.push_async_callback(self.network.serve(name, member.services).close)
-            stack.push_async_callback(member.stop)
-            await member.start()
+            stack = self.stacks.setdefault(name, AsyncExitStack())
+            member = member_on(self.bucket, self.network, name, replace(DEFAULTS, **options))
+            self.members[name] = await stack.enter_async_context(member)
         await asyncio.sleep(15)
 
     async def stop(self, names):

@@ -11,9 +11,9 @@ from tests.unit.streaming.node.kit import Cluster
 from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import on_virtual_time
 
 MINUTE_US = 60_000_000
@@ -29,20 +29,15 @@ async def service(stores, members=1, *, clock_us=0):
         site = stores.site()
         clocks[name], site.runtime.clock_jump_us = site.runtime, clock_us
         await site.client.open()
-        roles = Roles(coordinator=True, node=name)
-        member = Member(
-            site.client, stores.network.dialer(name), roles, address=name, settings=settings
-        )
-        running.append((member, stores.network.serve(name, member.services, runtime=site.runtime)))
-        await member.start()
+        running.append(SimulatedMember(site.client, stores.network, name, settings))
+        await running[-1].start()
     try:
         dialer = stores.network.dialer("client")
         async with StreamingClient(dialer, list(clocks), runtime=stores.runtime) as client:
             yield client, clocks
     finally:
-        for member, server in running:
+        for member in running:
             await member.stop()
-            await server.close()
 
 
 async def send(channel):

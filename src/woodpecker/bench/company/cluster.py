@@ -28,6 +28,7 @@ from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
 from woodpecker.streaming.transport.memory import DEAD_AFTER_MS, MemoryNetwork, Way
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.sim.loop import Process, SimLoop
 
 POLL_S = 0.1
@@ -108,17 +109,17 @@ class SimulatedCluster:
         address, runtime, tally = process.name, self.bucket.runtime, Tally("streaming", 0.0)
         store = await self.bucket.connect(observer=tally).open()
         metadata, far = store.environment.catalog.store, self._network.dialer(address)
-        member = Member(
+        member = SimulatedMember(
             store,
-            far,
+            self._network,
+            address,
+            self._settings,
             Roles(coordinator=True, node=name, host=name),
-            address=address,
-            settings=self._settings,
+            dialer=far,
             observer=tally,
             refuses=self._refuses,
             spent=tally.spent,
         )
-        self._network.serve(address, member.services)
         await member.start()
         assert member.node is not None
 

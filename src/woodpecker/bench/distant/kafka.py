@@ -35,10 +35,10 @@ from woodpecker.kafka.wire.records_api import (
 from woodpecker.kafka.wire.tables import Part, decode
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.standalone import NAME, settings_for
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 TOPIC, PARTITIONS = "load", 32
 VERSION = APIS[PRODUCE].last
@@ -145,11 +145,8 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
     runtime, network = bucket.runtime, MemoryNetwork(bucket.runtime)
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(bucket.connect())
-        roles, settings = Roles(coordinator=True, node=NAME), settings_for(store)
-        member = Member(store, network.dialer(NAME), roles, address=NAME, settings=settings)
-        stack.push_async_callback(network.serve(NAME, member.services).close)
-        stack.push_async_callback(member.stop)
-        await member.start()
+        member = SimulatedMember(store, network, NAME, settings_for(store))
+        await stack.enter_async_context(member)
         assert member.node is not None
         client = StreamingClient(network.dialer("client"), [NAME], runtime=runtime)
         env = (await stack.enter_async_context(client))._env  # noqa: SLF001  as the role has it

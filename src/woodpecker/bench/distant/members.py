@@ -13,9 +13,9 @@ from woodpecker.core.costs import MONTH_S, price_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 
 NAMES = ("member-1", "member-2", "member-3")
 PAYLOAD = bytes(100)
@@ -29,6 +29,19 @@ def cost_per_month(traffic: Traffic, seconds: float) -> float:
 
 
 @asynccontextmanager
+async def member_on(
+    bucket: ModelBucket, network: MemoryNetwork, name: str, settings: StreamSettings
+) -> AsyncIterator[SimulatedMember]:
+    """Run a member that knows what its own requests to the bucket cost."""
+    tally = Tally("streaming", 0.0)
+    async with (
+        bucket.connect(observer=tally) as store,
+        SimulatedMember(store, network, name, settings, spent=tally.spent) as member,
+    ):
+        yield member
+
+
+@asynccontextmanager
 async def three_members(
     bucket: ModelBucket, settings: StreamSettings
 ) -> AsyncIterator[StreamingClient]:
@@ -36,15 +49,7 @@ async def three_members(
     network = MemoryNetwork(bucket.runtime)
     async with AsyncExitStack() as stack:
         for name in NAMES:
-            tally = Tally("streaming", 0.0)
-            store = await stack.enter_async_context(bucket.connect(observer=tally))
-            roles, dialer = Roles(coordinator=True, node=name), network.dialer(name)
-            member = Member(
-                store, dialer, roles, address=name, settings=settings, spent=tally.spent
-            )
-            stack.push_async_callback(network.serve(name, member.services).close)
-            stack.push_async_callback(member.stop)
-            await member.start()
+            await stack.enter_async_context(member_on(bucket, network, name, settings))
         client = StreamingClient(network.dialer("client"), NAMES, runtime=bucket.runtime)
         yield await stack.enter_async_context(client)
 

@@ -14,10 +14,11 @@ from tests.unit.streaming.node.kit import Cluster
 
 from woodpecker.errors import Aborted, WoodpeckerError
 from woodpecker.streaming import Channel, Message, Position, StreamingClient
-from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
+from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import run
 
 SETTINGS = replace(
@@ -36,23 +37,18 @@ class Town:
         self.network: MemoryNetwork = self.cluster.network
         self.network.delay_ms = (0.0, 3.0)
         self.rng = random.Random(seed)
-        self.members: dict[str, tuple[Member, MemoryServer]] = {}
+        self.members: dict[str, SimulatedMember] = {}
 
     async def start(self, name: str) -> None:
         site = self.cluster.site()
         await site.client.open()
         roles = Roles(coordinator=name == "c", node="" if name == "c" else name)
-        member = Member(
-            site.client, self.network.dialer(name), roles, address=name, settings=SETTINGS
-        )
-        server = self.network.serve(name, member.services, runtime=site.runtime)
+        member = SimulatedMember(site.client, self.network, name, SETTINGS, roles)
         await member.start()
-        self.members[name] = (member, server)
+        self.members[name] = member
 
     async def stop(self, name: str) -> None:
-        member, server = self.members.pop(name)
-        await member.stop()
-        await server.close()
+        await self.members.pop(name).stop()
 
     async def nemesis(self, client: StreamingClient, seconds: float) -> None:
         loop = asyncio.get_running_loop()
