@@ -116,7 +116,10 @@ class Sender:
                 await asyncio.sleep(0.02)
 
     async def more(self, count: int, timeout_s: float = 60.0) -> None:
-        await self.until(len(self.acked) + count, timeout_s)
+        """The timeout applies to each message, because the rate depends on the machine."""
+        before = len(self.acked)
+        for number in range(1, count + 1):
+            await self.until(before + number, timeout_s)
 
     async def stop(self) -> None:
         self._stopping = True
