@@ -53,14 +53,16 @@ def first_seed() -> int:
     return choose_first_seed(ROOT)
 
 
-def seeds(new: int, *, fast: int = 0) -> list[object]:
+def seeds(new: int, *, fast: int = 0, slow: int = 0) -> list[object]:
     """Parameters for a randomized test: ``fast`` fixed seeds, and ``new`` seeds of this source.
 
     The new ones belong to the deep tier, so a change of the source does not change what ``make test`` runs.
-    A case is named after its position, which is the same in every commit.
+    The release suite runs ``slow`` further ones. A case is named after its position, which is
+    the same in every commit.
     """
     marks = [pytest.mark.deep, pytest.mark.new_seeds]
-    chosen = (pytest.param(first_seed() + n, id=str(fast + n), marks=marks) for n in range(new))
+    marked = enumerate([marks] * new + [[*marks, pytest.mark.slow]] * slow)
+    chosen = (pytest.param(first_seed() + n, id=str(fast + n), marks=own) for n, own in marked)
     return [*range(fast), *chosen]
 
 

@@ -67,7 +67,8 @@ def tier_of_path(path: Path) -> str:
 def tiers_in(file: Path) -> set[str]:
     """Returns the tiers that a file's tests can belong to, without importing it."""
     text = file.read_text(encoding="utf-8").replace("seeds(", "mark.deep")
-    text = text.replace("drawn(", "mark.slow").replace("in_ci(", "mark.slow")
+    for sign in ("drawn(", "in_ci(", ", slow="):
+        text = text.replace(sign, "mark.slow")
     return {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
 
 

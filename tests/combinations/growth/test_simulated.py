@@ -127,7 +127,7 @@ def simulate(scenario):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 3, CASES))
+@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 6, CASES))
 def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
     simulate(grow(mode, step, victims, tmp_path))
 

@@ -176,7 +176,7 @@ async def writes_unclear(cluster: Cluster, member: Member) -> None:
         ),
     ],
 )
-@pytest.mark.parametrize("delay_ms", [0, pytest.param(3, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("delay_ms", [0, pytest.param(3, marks=pytest.mark.slow)])
 def test_at_any_step(act: Any, delay_ms: int) -> None:
     for turns in range(1, MOST, EVERY):
         if run(_one(act, delay_ms, turns)):
