@@ -8,7 +8,7 @@ from copy import copy
 from typing import Any
 
 from woodpecker.client.lone_append import LoneAppender
-from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES
+from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, cost_of
 from woodpecker.client.writer import LogWriter
 from woodpecker.codec.columns import Headers
 
@@ -35,27 +35,30 @@ class BatchQueue:
         # Whether the space of the newest block was reserved without using the disk's headroom.
         self._leaves_headroom = False
 
-    def reserve(self, size_bytes: int, count: int, *, leave_headroom: bool = False) -> None:
-        """Make sure that ``submit`` accepts up to ``count`` entries of this total size.
+    def reserve(
+        self, size_bytes: int, count: int, headers: Sequence[Headers] | None = None,
+        *, leave_headroom: bool = False,
+    ) -> None:  # fmt: skip
+        """Make sure that ``submit`` accepts up to ``count`` entries with payloads of this size.
 
         With ``leave_headroom``, they are also refused if a local disk is nearly full.
 
-        Raises: as ``LogWriter.reserve``.
+        Raises: as ``LogWriter.reserve``; InvalidRequest: a block cannot hold them.
         """
         committer, queue = self._committer, self._queue
         if committer.shut is not None:
             raise copy(committer.shut)
-        self._joins = False
+        self._joins, cost = False, cost_of(size_bytes, count, headers)
         # An empty queue takes anything, unless appends are about to enter it.
         if queue.taken_bytes or queue.has_waiters:
-            cost = size_bytes + ENTRY_OVERHEAD_BYTES * count
             if queue.can_join(self._newest, cost):
                 self._joins = True
                 if self._leaves_headroom or not leave_headroom:
                     return
-            elif not committer.room.is_open(cost):
+            # Headers may overdraw the queue, or the largest would have to wait until it is empty.
+            elif not committer.room.is_open(size_bytes + ENTRY_OVERHEAD_BYTES * count):
                 raise queue.overloaded(cost)
-        committer.reserve(size_bytes, leave_headroom=leave_headroom)
+        committer.reserve(cost - ENTRY_OVERHEAD_BYTES * count, leave_headroom=leave_headroom)
         self._leaves_headroom = leave_headroom
 
     @property
@@ -75,7 +78,7 @@ class BatchQueue:
         Args:
             counts, columns: the number of entries and the column of each batch.
 
-        Raises: InvalidRequest: a block cannot hold them, or the log rejects their timestamps.
+        Raises: InvalidRequest: the log rejects their timestamps.
         """
         if self._pacer.is_holding:
             self._pacer.arrived(len(counts))

@@ -265,7 +265,8 @@ class Sequencer:
         """
         data = data_of(self.fold, admit)
         turn = self._begin(admit.count, now, [answer])
-        self._reserve(data.size_bytes, admit.count, has_messages=not data.hollow)
+        payload_bytes = data.size_bytes if headers is None else sum(map(len, messages.payloads))
+        self._reserve(payload_bytes, admit.count, headers, has_messages=not data.hollow)
         batch = self._sequence(turn, data, admit.vcid, admit.count)
         turn.is_plain = data.number < 0 and batch.next_offset >= 0
         self._hand_over_alone(turn, NOTHING if data.hollow else messages, data.size_bytes, headers)
@@ -367,8 +368,11 @@ class Sequencer:
         )  # fmt: skip
         return Turn(tick, limit, now.monotonic_us, answers)
 
-    def _reserve(self, size_bytes: int, count: int, *, has_messages: bool) -> None:
-        """Make sure that the log takes ``count`` entries of this total size now."""
+    def _reserve(
+        self, size_bytes: int, count: int, headers: Sequence[Properties] | None = None,
+        *, has_messages: bool,
+    ) -> None:  # fmt: skip
+        """Make sure that the log takes these entries now, because the fold cannot take them back."""
         if self.ended is not None:
             raise self.ended
         # If the seqs differ, the writer has dropped batches that the fold already contains.
@@ -377,7 +381,7 @@ class Sequencer:
             raise NotWritten("this leader has stopped; a new one is starting")
         try:
             # Messages are refused first, so that consumers can go on and space can still be freed.
-            self._writer.reserve(size_bytes, count, leave_headroom=has_messages)
+            self._writer.reserve(size_bytes, count, headers, leave_headroom=has_messages)
         except NotWritten as error:
             self.refused = str(error)
             if not error.retryable:
