@@ -16,12 +16,14 @@ from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive.search import Wanted, read_low
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
-from woodpecker.streaming.core.read.assembly import Assembly, Delivery, plain_delivery
+from woodpecker.streaming.core.read.assembly import Assembly, Delivery, Piece, join, plain_delivery
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.outgoing_batches import cost_of
 from woodpecker.streaming.node.read.runs import Run
 from woodpecker.streaming.node.read.tail import Content
 from woodpecker.streaming.node.serving import Serving
@@ -235,15 +237,20 @@ class ChannelReader:
     async def complete(self, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
         """Read again the batches of a transaction that was too large to hold in memory.
 
+        The pieces of a large message are joined, once for all its readers.
+
         Raises:
             OutOfRange: The log was trimmed. The reader then stands before the transaction again.
         """
-        pieces = []
         try:
-            for piece in delivery.pieces:
-                seq = piece.meta.seq
-                content = piece.content or (await self._run_at(seq)).holding(seq)
-                pieces.append(structs.replace(piece, content=content))
+            if delivery.is_joined:
+                return await _joined(self._serving, delivery)
+            pieces = [
+                one
+                if one.content
+                else Piece(meta=one.meta, content=await _content(self._serving, one))
+                for one in delivery.pieces
+            ]
         except OutOfRange:
             self._move_to(delivery.position(delivery.skip), delivery.low)
             self._newest, self._passed_tick = None, delivery.tick - 1
@@ -283,7 +290,41 @@ async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
     if delivery is None:
         where = f"seq {meta.seq}"
         raise Corrupt(f"the batch at {where} has an offset but no messages", where=where)
-    return delivery
+    return await _joined(serving, delivery) if delivery.is_joined else delivery
+
+
+async def _content(serving: Serving, piece: Piece[LogBatch]) -> LogBatch:
+    if piece.content is not None:
+        return piece.content
+    seq = piece.meta.seq
+    for batch in serving.tail.batches(range(seq, seq + 1), 1, 0):
+        if isinstance(batch, LogBatch):
+            return batch
+    return (await serving.runs.at(seq, serving.sequencer.acked)).holding(seq)
+
+
+async def _joined(serving: Serving, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
+    """Return the delivery with the whole message in its first piece, and nothing in the others."""
+
+    async def read() -> list[bytes]:
+        # Readers that were woken together must meet here before the first of them has finished.
+        await serving.runtime.sleep_ms(0)
+        parts: list[bytes] = []
+        for piece in delivery.pieces:
+            parts += (await _content(serving, piece)).messages.payloads
+        return [join(parts)]
+
+    first, *others = delivery.pieces
+    head = (await _content(serving, first)).messages
+    message = Messages(
+        payloads=await serving.runs.joined.get(delivery.seq, read),
+        keys=head.keys[:1],
+        properties=head.properties[:1],
+        types=head.types[:1],
+    )
+    pieces = [Piece(meta=first.meta, content=LogBatch(first.meta, cost_of(message), message))]
+    pieces += [structs.replace(one, content=None) for one in others]
+    return structs.replace(delivery, pieces=tuple(pieces), is_joined=False)
 
 
 async def _before_commit(serving: Serving, commit: BatchMeta, txn: int) -> list[LogBatch]:

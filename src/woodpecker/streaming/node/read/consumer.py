@@ -295,7 +295,7 @@ class ServedConsumer:
         try:
             delivery = self._reader.feed(batch)
             if delivery is not None:
-                if any(part.content is None for part in delivery.pieces):
+                if delivery.is_joined or any(part.content is None for part in delivery.pieces):
                     self._is_completing = True
                     self._read_log(delivery)
                     return

@@ -18,6 +18,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.lineage import Batches, Lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
+from woodpecker.streaming.node.read.sharing import SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
 RUN_BYTES = 2 << 20
@@ -95,6 +96,8 @@ class Runs:
         self.size_bytes = 0  # the size of the cached runs
         # By vcid: the bytes read for the channel, and how many of them were its own.
         self.used_bytes: dict[int, tuple[int, int]] = {}
+        # The payloads of large messages that readers hold, by the seq of their commit.
+        self.joined = SharedLists[bytes]()
         self._log = log
         self._runtime = runtime
         self._budget = budget

@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import field
+from functools import partial
 
 from msgspec import Struct, structs
 
@@ -30,6 +31,7 @@ from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.read.sharing import LARGE_BYTES, SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
 CHUNK_BYTES = 512 << 10
@@ -151,6 +153,7 @@ class Slices:
         self._reading_ahead: set[_Stream] = set()  # these share the memory
         self._loads: dict[_Range, _Load] = {}
         self._running: dict[asyncio.Task[Buffer], None] = {}
+        self._large_blocks, self._large_payloads = SharedLists[Entry](), SharedLists[bytes]()
         self._turns = asyncio.Semaphore(REQUESTS)
         self._is_closed = False
 
@@ -262,9 +265,10 @@ class Slices:
             elif stream.block is not None:
                 self._reading_ahead.add(stream)
                 stream.window = max(stream.window, FIRST_WINDOW)
-            start = of.index_bytes + info.at
-            data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
-            entries = decode_block(data, info, where=self._store.where(of))
+            decode = partial(self._decode, stream, slices, number, info, waits=waits)
+            is_shared = waits and info.raw_bytes >= LARGE_BYTES
+            entries = await (self._large_blocks.get((of, at), decode) if is_shared else decode())
+            self._check_open()
             self.read_bytes[stream.vcid] += info.raw_bytes
             stream.read_bytes += info.size_bytes
             size_bytes = info.raw_bytes
@@ -278,6 +282,18 @@ class Slices:
             return None
         before = stream.entries[first - 1] if first else stream.index[at - 1] if at else None
         return Block(stream.entries[first:], 0 if before is None else before.end_offset)
+
+    async def _decode(
+        self, stream: _Stream, slices: Sequence[Slice], number: int, info: BlockInfo, *, waits: bool
+    ) -> list[Entry]:
+        of = slices[number]
+        start = of.index_bytes + info.at
+        data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
+        entries = decode_block(data, info, where=self._store.where(of))
+        if info.raw_bytes >= LARGE_BYTES:
+            # A large entry ends its block. Slow readers hold its payloads longer than the block.
+            entries[-1].payloads = self._large_payloads.adopt((of, info.at), entries[-1].payloads)
+        return entries
 
     # --- requests ---
 
