@@ -20,9 +20,9 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
-from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.channel import Channel, consume_last
 from woodpecker.streaming.client.messages import Message, TickSignal
-from woodpecker.streaming.core.values import Position, Where
+from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
 FINISH_MS = 3_000.0  # after that, to finish the range that is being read
@@ -50,6 +50,11 @@ class Filter:
         is_for_leader = asked.key is not None and not (asked.key and decoding.is_on)
         self.where = Where(type=asked.type, key=self._key_bytes if is_for_leader else None)
         self.decode_error = ""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether every message passes."""
+        return self.where == ANYTHING and not self._text and not self._key
 
     async def select(self, batch: Sequence[Message]) -> Sequence[Message]:
         """Apply the rest of the filter to messages that passed ``where``."""
@@ -201,7 +206,14 @@ async def _newest(
         except OutOfRange:  # retention has removed that position
             return await _between(channel, "earliest", end, wanted, asked.limit), 0
 
-    newest, start = await read_last(window)
+    newest, start = Newest(asked.limit), end.seq
+    # A page in the middle of a large batch does not need the beginning of that batch.
+    if wanted.is_empty and end.index > asked.limit:
+        with suppress(OutOfRange):
+            near = Position(end.seq, end.index - asked.limit)
+            newest = await _between(channel, near, end, wanted, asked.limit)
+    if not newest.is_full:
+        newest, start = await read_last(window)
     # A range that is cut short lacks its newest messages, so the previous range is the answer.
     with suppress(TimeoutError):
         async with asyncio.timeout((until_ms + FINISH_MS - backend.runtime.monotonic_ms()) / 1000):
@@ -221,10 +233,14 @@ async def _newest(
 
 
 async def _between(
-    channel: Channel, start: str | int, end: Position, wanted: Filter, limit: int
+    channel: Channel, start: str | int | Position, end: Position, wanted: Filter, limit: int
 ) -> Newest:
     newest = Newest(limit)
-    async with channel.consume_batches(start, end=end, where=wanted.where) as batches:
+    if wanted.is_empty:
+        batches = consume_last(channel, start, end, limit)
+    else:
+        batches = channel.consume_batches(start, end=end, where=wanted.where)
+    async with batches:
         async for batch in batches:
             newest.add(await wanted.select(batch))
     return newest

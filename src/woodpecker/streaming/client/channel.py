@@ -517,6 +517,16 @@ class Channel(ChannelAdmin):
         )
 
 
+def consume_last(
+    channel: Channel, start: StartInput, end: StopInput, count: int
+) -> BatchConsumption:
+    """Like ``Channel.consume_batches``, for a reader that keeps only the last ``count`` messages."""
+    lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
+    asked = channel._asked(start, end, ANYTHING, ticks=False)  # noqa: SLF001  likewise
+    asked.last = count
+    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None))
+
+
 def consume_until(
     channel: Channel, start: StartInput, ends: Sequence[StopInput], where: Where
 ) -> BatchConsumption:

@@ -49,6 +49,7 @@ class Asked:
     channel: str = ""  # the partition's name, for warnings
     frames: bool = False  # deliver stored messages as they came, without an object for each
     warns: bool = True  # log that a start at a tick may have missed messages
+    last: int = 0  # unless 0, all but this many messages at the end of a Kafka batch may be skipped
 
 
 def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
@@ -111,7 +112,7 @@ class Consumer:
             credit_bytes=self.window_bytes,
             ticks=asked.ticks,
             unpacks=is_installed(),
-            unpacks_lazily=asked.frames,
+            unpacks_lazily=asked.frames or asked.last > 0,
             marks_nulls=asked.frames,
         )
 
@@ -214,7 +215,9 @@ class Consumer:
         first = self._queue[0]
         if first.frame is None or not first.frame.packed:
             return self._queue.popleft()
-        self._unpacking = self._unpacking or _parts_of(first, as_frames=self._asked.frames)
+        self._unpacking = self._unpacking or _parts_of(
+            first, self._asked.last, as_frames=self._asked.frames
+        )
         while not self._work.is_spent:
             work, part = next(self._unpacking)
             self._work.charge(work)
@@ -271,14 +274,16 @@ def _place_in(frame: Data, index: int) -> Position:
     return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
 
 
-def _parts_of(packed: Delivery, *, as_frames: bool) -> Iterator[tuple[int, Delivery | None]]:
+def _parts_of(
+    packed: Delivery, last: int, *, as_frames: bool
+) -> Iterator[tuple[int, Delivery | None]]:
     """Yield the work of each step, and the part that it has unpacked. Only the last has a cost."""
     frame = packed.frame
     assert frame is not None
     unpacker = Unpacker(frame.messages.payloads[0])
     for work in unpacker.opening:
         yield work, None
-    numbers = unpacker.parts_from(0)
+    numbers = unpacker.parts_from(unpacker.first_indexes[-1] - last if last else 0)
     for number in numbers:
         if as_frames and unpacker.is_readable:
             records = unpacker.records(number)
