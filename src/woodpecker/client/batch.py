@@ -101,7 +101,7 @@ class Batch:
     @property
     def has_headers(self) -> bool:
         """Whether any entry in the underlying block has headers. This is very cheap to check."""
-        return self._block.headers is not None
+        return self._block.header_bytes > 0
 
     @property
     def headers(self) -> list[Headers]:
@@ -155,6 +155,11 @@ def columns_of(batch: Batch) -> list[tuple[int, int, bytes]]:
         for mark in block.batches
         if mark.column and begin - mark.count < mark.first < end
     ]
+
+
+def block_of(batch: Batch) -> Block:
+    """Return the block that holds a batch."""
+    return batch._block  # noqa: SLF001  the class's own module
 
 
 def _unpickle(stored: bytes, where: str, begin: int, end: int) -> Batch:

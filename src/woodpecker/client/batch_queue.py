@@ -10,7 +10,7 @@ from typing import Any
 from woodpecker.client.lone_append import LoneAppender
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, cost_of
 from woodpecker.client.writer import LogWriter
-from woodpecker.codec.columns import Headers
+from woodpecker.core.batcher import EntryHeaders
 
 
 class BatchQueue:
@@ -36,7 +36,7 @@ class BatchQueue:
         self._leaves_headroom = False
 
     def reserve(
-        self, size_bytes: int, count: int, headers: Sequence[Headers] | None = None,
+        self, size_bytes: int, count: int, headers: Sequence[EntryHeaders] | None = None,
         *, leave_headroom: bool = False,
     ) -> None:  # fmt: skip
         """Make sure that ``submit`` accepts up to ``count`` entries with payloads of this size.
@@ -67,7 +67,7 @@ class BatchQueue:
         return self._queue.next_seq
 
     def submit(
-        self, payloads: Sequence[bytes], headers: Sequence[Headers] | None, timestamps_us: range,
+        self, payloads: Sequence[bytes], headers: Sequence[EntryHeaders] | None, timestamps_us: range,
         counts: Sequence[int], columns: Sequence[bytes],
     ) -> asyncio.Future[Any]:  # fmt: skip
         """Queue what was just reserved, and return the future that completes when it is durable.

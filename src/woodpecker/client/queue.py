@@ -11,7 +11,7 @@ from msgspec import field, structs
 
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.codec.columns import Headers
-from woodpecker.core.batcher import BatchMark, Draft, HeaderList
+from woodpecker.core.batcher import BatchMark, Draft, EncodedHeaders, EntryHeaders
 from woodpecker.core.ids import MAX_BATCH_BYTES, MAX_PAYLOAD_BYTES
 from woodpecker.core.register import Control
 from woodpecker.core.timestamps import stamp
@@ -224,7 +224,7 @@ class AppendQueue:
         *,
         payload_bytes: int,
         result: Result,
-        headers: Sequence[HeaderList] | None = None,
+        headers: Sequence[EntryHeaders] | None = None,
         timestamps: Sequence[int | None] | None = None,
         mark: BatchMark | None = None,
     ) -> None:
@@ -264,7 +264,7 @@ class AppendQueue:
 
     def put_batches(
         self, future: asyncio.Future[Result] | None, payloads: Sequence[bytes],
-        headers: Sequence[HeaderList] | None, timestamps: range, counts: Sequence[int],
+        headers: Sequence[EntryHeaders] | None, timestamps: range, counts: Sequence[int],
         columns: Sequence[bytes],
     ) -> None:  # fmt: skip
         """Queue batches in one block. The caller has checked that there is room for them.
@@ -369,7 +369,7 @@ class AppendQueue:
         self,
         draft: Pending,
         count: int,
-        headers: Sequence[HeaderList] | None,
+        headers: Sequence[EntryHeaders] | None,
         stamps: list[int] | None,
     ) -> None:
         """Extend the draft's header and timestamp columns, keeping one item per entry in each."""
@@ -422,7 +422,7 @@ class AppendQueue:
             draft.fail(error)
 
 
-def cost_of(payload_bytes: int, count: int, headers: Sequence[HeaderList] | None = None) -> int:
+def cost_of(payload_bytes: int, count: int, headers: Sequence[EntryHeaders] | None = None) -> int:
     """Return how many bytes of queue space ``count`` entries use.
 
     Raises: InvalidRequest: they exceed what a block can hold. Callers learn this before they wait
@@ -437,7 +437,13 @@ def cost_of(payload_bytes: int, count: int, headers: Sequence[HeaderList] | None
     size = payload_bytes + ENTRY_OVERHEAD_BYTES * count
     if headers is None:
         return size
-    header_bytes = sum(len(name) + len(value) + 8 for pairs in headers for name, value in pairs)
+    header_bytes = 0
+    for own in filter(None, headers):
+        if isinstance(own, EncodedHeaders):
+            header_bytes += len(own.lengths) + len(own.content)
+        else:
+            for name, value in own:
+                header_bytes += len(name) + len(value) + 8
     if header_bytes > MAX_HEADERS_BYTES:
         raise InvalidRequest(
             f"headers of {header_bytes} bytes in one append: at most 64 MiB; use the payload"

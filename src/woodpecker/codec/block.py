@@ -64,7 +64,7 @@ class Block:
     """
 
     __slots__ = ("_batches", "_body", "_headers", "_lengths", "_payloads", "_sections",
-                 "_timestamps", "buffer", "header", "where")  # fmt: skip
+                 "_stored_headers", "_timestamps", "buffer", "header", "where")  # fmt: skip
 
     def __init__(self, header: BlockHeader, buffer: memoryview, where: str) -> None:
         self.header = header
@@ -76,6 +76,7 @@ class Block:
         self._sections: dict[int, memoryview] | None = None
         self._timestamps: array[int] | None = None
         self._headers: list[Headers] | None = None
+        self._stored_headers: columns.HeaderColumn | None = None
         self._batches: tuple[BatchMark, ...] | None = None
 
     @classmethod
@@ -192,6 +193,19 @@ class Block:
                 return None
             self._headers = columns.decode_headers(Input(section, self.where), self.header.count)
         return self._headers
+
+    @property
+    def header_bytes(self) -> int:
+        """The size of the column of headers, or 0 if there is none."""
+        return len(self._section(HAS_HEADERS) or b"")
+
+    @property
+    def stored_headers(self) -> columns.HeaderColumn:
+        """The headers without decoding them. The block must have that column."""
+        if self._stored_headers is None:
+            section = Input(self._section(HAS_HEADERS) or b"", self.where)
+            self._stored_headers = columns.HeaderColumn(section, self.header.count)
+        return self._stored_headers
 
     @property
     def batches(self) -> tuple[BatchMark, ...]:

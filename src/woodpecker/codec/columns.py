@@ -9,13 +9,14 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Iterable, Sequence
-from itertools import accumulate, chain, pairwise, starmap
-from operator import add, le
+from itertools import accumulate, chain, compress, pairwise, starmap
+from operator import add, le, lt
+from typing import cast
 
 from msgspec.structs import astuple
 
 from woodpecker.codec.compression import Buffer
-from woodpecker.core.batcher import BatchMark, HeaderList
+from woodpecker.core.batcher import BatchMark, EncodedHeaders, EntryHeaders, HeaderList
 from woodpecker.core.register import Control, DropProducer, EndLog, GrantProducer
 from woodpecker.errors import Corrupt, InvalidRequest
 
@@ -24,6 +25,7 @@ Headers = tuple[tuple[bytes, bytes], ...]
 MAX_PRODUCER_BYTES = 200
 MAX_CALLER_COLUMN_BYTES = 64 << 10
 
+_MARK_LENGTHS = 64  # ``HeaderColumn`` notes the place of one name or value in so many
 _U32 = struct.Struct("<I")
 # first, count, producer epoch, sequence, id length, column length.
 # An array of "L" converts numbers faster than one of "Q", but has only 32 bits on Windows.
@@ -89,41 +91,82 @@ def encode_timestamps(timestamps: Sequence[int], count: int) -> bytes:
         raise InvalidRequest(f"a timestamp is not a number of us below 2**64: {error}") from error
 
 
-def encode_headers(headers: Sequence[HeaderList], count: int) -> bytes:
+def encode_ahead(headers: Sequence[HeaderList]) -> EncodedHeaders:
+    """Do nearly all the work of ``encode_headers`` for some consecutive entries."""
+    flat = [*chain.from_iterable(chain.from_iterable(headers))]
+    lengths = array("I", map(len, flat)).tobytes()
+    return EncodedHeaders([*map(len, headers)], lengths, b"".join(flat))
+
+
+def encode_headers(headers: Sequence[EntryHeaders], count: int) -> bytes:
     """Headers of all entries as one column; costs nothing for entries without any.
 
     Raises: InvalidRequest.
     """
     if len(headers) != count:
         raise InvalidRequest(f"headers of {len(headers)} entries for {count} entries")
-    owners = [index for index, pairs in enumerate(headers) if pairs]
-    pairs = [pair for index in owners for pair in headers[index]]
-    flat = [part for pair in pairs for part in pair]
+    counts: list[int] = []
+    runs: list[EncodedHeaders] = []
+    kinds = [*map(type, headers), EncodedHeaders]
+    while (at := len(counts)) < count:
+        if not isinstance(run := headers[at], EncodedHeaders):
+            plain = headers[at : kinds.index(EncodedHeaders, at)]
+            run = encode_ahead(cast("Sequence[HeaderList]", plain))
+        runs.append(run)
+        counts += run.counts
+    owners = array("I", compress(range(count), counts))
     return _column(
-        struct.pack("<II", len(owners), len(pairs)),
-        array("I", owners),
-        array("I", [len(headers[index]) for index in owners]),
-        array("I", map(len, flat)),
-        *flat,
+        struct.pack("<II", len(owners), sum(counts)),
+        owners,
+        array("I", filter(None, counts)),
+        *[run.lengths for run in runs],
+        *[run.content for run in runs],
     )
+
+
+class HeaderColumn:
+    """The checked headers of a block of ``count`` entries, of which any range can be decoded.
+
+    Attributes:
+        counts: the number of headers of each entry.
+    """
+
+    def __init__(self, column: Input, count: int) -> None:
+        owner_count, pair_count = column.u32(), column.u32()
+        owners, counts = column.u32s(owner_count), column.u32s(owner_count)
+        self._lengths = lengths = column.take(8 * pair_count).cast("I")
+        if sum(counts) != pair_count or 0 in counts:
+            raise column.corrupt("header counts do not add up")
+        if owner_count and (owners[-1] >= count or not all(map(lt, owners, owners[1:]))):
+            raise column.corrupt("headers of entries that are not there, or out of order")
+        self._content = column.take(len(column.view) - column.pos)
+        marked = range(0, len(lengths), _MARK_LENGTHS)
+        sizes = [sum(lengths[at : at + _MARK_LENGTHS]) for at in marked]
+        self._marks = array("Q", accumulate(sizes, initial=0))
+        if self._marks[-1] != len(self._content):
+            raise column.corrupt("the lengths in a column do not add up")
+        self.counts = counts
+        if owner_count < count:
+            self.counts = array("I", [0]) * count
+            for owner, own in zip(owners, counts, strict=True):
+                self.counts[owner] = own
+        self._firsts = array("I", accumulate(self.counts, initial=0))
+
+    def between(self, begin: int, end: int) -> list[Headers]:
+        """Return the headers of each entry in a range."""
+        low, high = 2 * self._firsts[begin], 2 * self._firsts[end]
+        mark, after = divmod(low, _MARK_LENGTHS)
+        at = self._marks[mark] + sum(self._lengths[low - after : low])
+        ends = [*accumulate(self._lengths[low:high], initial=0)]
+        data = bytes(self._content[at : at + ends[-1]])
+        flat = [data[a:b] for a, b in pairwise(ends)]
+        pairs = tuple(zip(flat[::2], flat[1::2], strict=True))
+        return [pairs[a:b] for a, b in pairwise(accumulate(self.counts[begin:end], initial=0))]
 
 
 def decode_headers(column: Input, count: int) -> list[Headers]:
     """Headers of each of ``count`` entries."""
-    owner_count, pair_count = column.u32(), column.u32()
-    owners, counts = column.u32s(owner_count), column.u32s(owner_count)
-    lengths = column.u32s(2 * pair_count)
-    if sum(counts) != pair_count or 0 in counts:
-        raise column.corrupt("header counts do not add up")
-    if owner_count and (owners[-1] >= count or not all(a < b for a, b in pairwise(owners))):
-        raise column.corrupt("headers of entries that are not there, or out of order")
-    flat = _split(column, lengths)
-    pairs = list(zip(flat[::2], flat[1::2], strict=True))
-    result: list[Headers] = [()] * count
-    ends = accumulate(counts)
-    for owner, own, end in zip(owners, counts, ends, strict=True):
-        result[owner] = tuple(pairs[end - own : end])
-    return result
+    return HeaderColumn(column, count).between(0, count)
 
 
 def encode_batches(batches: Sequence[BatchMark], count: int) -> bytes:

@@ -578,14 +578,33 @@ def valid_time(time_ms: int) -> int:
 
 def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1) -> bytes:
     """Build an uncompressed batch from records in the order of their offsets."""
-    first_ms = records[0].time_ms
-    newest_ms = max(record.time_ms for record in records)
-    last_delta = max(records[-1].offset_delta, len(records) - 1)
-    covered = bytearray(_COVERED.pack(0, last_delta, first_ms, newest_ms, -1, -1, -1, len(records)))
-    for record in records:
-        _write_record(covered, record, first_ms)
-    length = _CRC_FROM - _LENGTH_FROM + len(covered)
-    return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
+    packer = Packer(records[0].time_ms)
+    packer.add(records)
+    return packer.finish(base_offset, leader_epoch)
+
+
+class Packer:
+    """Does the same as ``pack`` for records that are added a few at a time."""
+
+    def __init__(self, first_ms: int) -> None:
+        self._first_ms = self._newest_ms = first_ms
+        self._count = self._last_delta = 0
+        self._covered = bytearray(_COVERED.size)
+
+    def add(self, records: Sequence[Record]) -> None:
+        """Append at least one record."""
+        for record in records:
+            _write_record(self._covered, record, self._first_ms)
+        self._count += len(records)
+        self._newest_ms = max(self._newest_ms, *[record.time_ms for record in records])
+        self._last_delta = max(records[-1].offset_delta, self._count - 1)
+
+    def finish(self, base_offset: int, leader_epoch: int) -> bytes:
+        """Return the batch."""
+        covered, times_ms = self._covered, (self._first_ms, self._newest_ms)
+        _COVERED.pack_into(covered, 0, 0, self._last_delta, *times_ms, -1, -1, -1, self._count)
+        length = _CRC_FROM - _LENGTH_FROM + len(covered)
+        return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
 
 
 def from_offset(batch: bytes, offset: int) -> Generator[int, None, bytes | None]:

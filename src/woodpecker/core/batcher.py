@@ -17,6 +17,25 @@ from woodpecker.core.register import Control
 HeaderList = Sequence[tuple[bytes, bytes]]
 
 
+class EncodedHeaders(Struct, frozen=True, gc=False):
+    """The headers of consecutive entries, encoded ahead so that packing their block is quick.
+
+    It stands in the place of the first entry's headers, and those of the others are left empty.
+
+    Attributes:
+        counts: the number of headers of each entry.
+        lengths: the length of each name and value, as a u32.
+        content: all names and values, joined.
+    """
+
+    counts: Sequence[int]
+    lengths: bytes
+    content: bytes
+
+
+EntryHeaders = HeaderList | EncodedHeaders
+
+
 class BatchMark(Struct, frozen=True, gc=False):
     """Describes a batch within a draft: ``count`` entries from index ``first``, and its producer.
 
@@ -41,7 +60,7 @@ class Draft(Struct, eq=False):
     base_seq: int
     payloads: list[bytes | bytearray | memoryview] = field(default_factory=list)
     payload_bytes: int = 0
-    headers: list[HeaderList] | None = None
+    headers: list[EntryHeaders] | None = None
     timestamps: list[int] | None = None  # the values to store, never decreasing
     batches: list[BatchMark] = field(default_factory=list)
     controls: list[Control] = field(default_factory=list)

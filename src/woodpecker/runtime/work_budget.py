@@ -19,7 +19,7 @@ class WorkBudget:
     one. The last step may overdraw it.
     """
 
-    __slots__ = ("_most", "_spent", "_waiting")
+    __slots__ = ("__weakref__", "_most", "_spent", "_waiting")
 
     def __init__(self, work: int = TURN_WORK) -> None:
         self._most = work
@@ -72,6 +72,23 @@ class WorkBudget:
         return None
 
     def _refill(self) -> None:
-        waiting, self._waiting, self._spent = self._waiting, {}, 0
-        for resume in waiting:
-            resume()
+        self._spent, waiting = 0, self._waiting
+        # Those that share a budget take turns, because one that waits again goes to the back.
+        try:
+            while waiting and not self.is_spent:
+                del waiting[resume := next(iter(waiting))]
+                resume()
+        finally:
+            # An error of one must not leave the others waiting.
+            if waiting:
+                self.charge(1)
+
+
+def at_once(steps: Generator[int, None, T]) -> T:
+    """Run all steps without a pause, where they are few or no client waits."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            result: T = end.value
+            return result

@@ -1,8 +1,8 @@
-"""Prints how long an extreme Kafka batch holds up another topic, for each kind of reader.
+"""Prints how long an extreme Kafka batch or native request holds up another topic.
 
-The service and its readers share one event loop, which is the worst case. A figure is the most CPU
-time that the process spends while one message to the other topic waits. The command fails if a
-figure is above half a second.
+A Kafka batch is tried with each kind of reader, on the service's own event loop, which is the worst
+case. A figure is the most CPU time that the service's process spends while one message to the other
+topic waits. The command fails if a figure is above half a second.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import sys
 import time
 from contextlib import suppress
 
-from tests.costs.odd_batches import batches
+from tests.costs.odd_batches import batches, native
 from tests.costs.odd_batches.batches import LZ4, SNAPPY, batch_of, record, sealed
 from tests.costs.odd_batches.readers import READERS, finish, load_arrow, plant
 from tests.unit.kafka.service_kit import batch, service_on
@@ -58,6 +58,10 @@ async def report(service, title, work, seconds):
     task.cancel()
     with suppress(asyncio.CancelledError):
         await task
+    return judge(title, longest_s, note)
+
+
+def judge(title, longest_s, note):
     verdict = "ok" if longest_s <= LIMIT_S else "TOO LONG"
     print(f"{verdict:<9}{title:<40}{longest_s * 1000:>6.0f} ms{note}", flush=True)  # noqa: T201
     return longest_s <= LIMIT_S
@@ -82,13 +86,22 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.costs.odd_batches", description=__doc__)
     parser.add_argument("--shape", action="append", choices=SHAPES, help="try only this batch")
     parser.add_argument("--reader", action="append", choices=readers, help="try only this reader")
+    parser.add_argument(
+        "--native", nargs="*", choices=native.CASES, help="try only native requests"
+    )
     parser.add_argument("--records", type=int, default=300_000, help="at most 5,000,000")
     parser.add_argument("--seconds", type=float, default=3, help="stop each reader after this time")
     options = parser.parse_args()
     logging.disable(logging.WARNING)
     virtual.run(load_arrow())
     results = []
-    for shape in options.shape or SHAPES:
+    is_kafka_chosen, is_native_chosen = options.shape or options.reader, options.native is not None
+    if is_native_chosen or not is_kafka_chosen:
+        for name in options.native or native.CASES:
+            longest_s, peak_mib = asyncio.run(native.measure(name))
+            results.append(judge(f"native, {name}", longest_s, f"  {peak_mib:>5} MiB"))
+    shapes = SHAPES if is_kafka_chosen or not is_native_chosen else ()
+    for shape in options.shape or shapes:
         data = SHAPES[shape](options.records)
         results += [
             asyncio.run(measure(shape, data, reader, options.seconds))

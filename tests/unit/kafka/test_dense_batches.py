@@ -9,6 +9,8 @@ import asyncio
 import sys
 from contextlib import contextmanager
 from functools import cache
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from tests.costs.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
@@ -24,7 +26,12 @@ from tests.costs.odd_batches.readers import (
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
+import woodpecker as wp
+from woodpecker.codec.kafka_records import OpenBatch
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.decoding import Decoding
+from woodpecker.server.console.messages import read_partition
 from woodpecker.streaming.client.read import iceberg_source
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
 from woodpecker.streaming.node.queues import payloads
@@ -168,6 +175,36 @@ async def test_a_sink_gets_a_dense_batch_in_parts(monkeypatch):
         await plant(service, dense(5_000))
         sizes = [len(rows) async for rows, _ in rows_for_sink(service)]
         assert (sum(sizes), max(sizes)) == (5_000, 2_000)
+
+
+@on_virtual_time
+async def test_the_console_unpacks_only_the_page_that_it_shows():
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, dense(5_000))
+        channel, before = await service.native.open_channel("t"), ""
+        backend = SimpleNamespace(runtime=service.runtime, decoding=Decoding(None, service.runtime))
+        for end in (5_000, 4_900):
+            with patch.object(OpenBatch, "part", autospec=True, side_effect=OpenBatch.part) as part:
+                asked = Reading(name="t", before=before, limit=100)
+                page = await read_partition(backend, channel, asked)
+            assert [one.offset for one in page.messages] == [*range(end - 100, end)]
+            assert part.call_count <= 2
+            before = page.older
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_native_batch_is_packed_for_kafka_in_steps():
+    sent = [
+        wp.Message(b"%d" % at, properties=dict.fromkeys("abcdefgh", "v")) for at in range(4_000)
+    ]
+    async with a_service() as service:
+        async with (await service.native.create_channel("t")).producer() as producer:
+            await producer.send_many(sent)
+        with in_short_steps():
+            await READERS["Fetch"](service)
+        assert await service.values("t") == [one.payload for one in sent]
 
 
 async def a_queue(service, **settings):

@@ -16,10 +16,11 @@ from msgspec import Struct, field
 
 from woodpecker.codec.kafka_markers import commit_marker
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.backend.native import batch_of
+from woodpecker.kafka.backend.native import packing
 from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.offsets import delivered
@@ -178,7 +179,7 @@ class BatchFetcher:
         for batch in batches:
             source, count = batch.source, batch.end - batch.offset
             if isinstance(source, Entry):
-                if found.add(self._from_entry(source)):
+                if found.add(await self._from_entry(source)):
                     continue
                 return False
             if isinstance(source.meta.column.body, Records):
@@ -201,7 +202,7 @@ class BatchFetcher:
     async def stored(self, batch: NumberedBatch) -> StoredBatch:
         """Return a batch in Kafka's format. Raises: the errors of ``catch_up``."""
         if isinstance(batch.source, Entry):
-            return self._from_entry(batch.source)
+            return await self._from_entry(batch.source)
         return await self._from_log(batch.source, batch.end - batch.offset)
 
     def _as_stored(self, batch: LogBatch, count: int) -> StoredBatch:
@@ -219,22 +220,17 @@ class BatchFetcher:
             text = f"{len(whole.messages)} messages at {where}, counted are {count}"
             raise Corrupt(text, where=where)
         epoch = self._epoch_base + column.term
-        data = batch_of(whole.messages, offset=column.offset, ticks=whole.ticks, leader_epoch=epoch)
+        data = await WorkBudget().run(packing(whole.messages, column.offset, whole.ticks, epoch))
         return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
-    def _from_entry(self, entry: Entry) -> StoredBatch:
+    async def _from_entry(self, entry: Entry) -> StoredBatch:
         epoch = self._epoch_base + entry.term
         if entry.kind == KAFKA:
             data = entry.payloads[0]
         else:
             whole = whole_of_entry(entry)
-            data = batch_of(
-                whole.messages,
-                offset=entry.offset,
-                ticks=whole.ticks,
-                leader_epoch=epoch,
-                deltas=entry.indexes,
-            )
+            steps = packing(whole.messages, entry.offset, whole.ticks, epoch, entry.indexes)
+            data = await WorkBudget().run(steps)
         return StoredBatch(
             base_offset=entry.offset, leader_epoch=epoch, count=entry.span, data=data
         )

@@ -5,9 +5,11 @@ Clients drop the records below the offset that they asked for, so a batch may be
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 
-from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.codec.kafka_records import Packer, Record
+from woodpecker.runtime.work_budget import at_once
+from woodpecker.streaming.codec.message_columns import pair_counts, steps_of
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.unpacking import TYPE_HEADER
@@ -29,8 +31,26 @@ def batch_of(
     Raises:
         Corrupt: The ``kafka`` extra is not installed.
     """
+    return at_once(packing(messages, offset, ticks, leader_epoch, deltas))
+
+
+def packing(
+    messages: Messages, offset: int, ticks: Sequence[int], epoch: int, deltas: Sequence[int] = ()
+) -> Generator[int, None, bytes]:
+    """Do the same as ``batch_of``, and yield the work of each step."""
+    packer = Packer(ticks[0] // 1000)
+    for begin, end, work in steps_of(len(messages), pair_counts(messages)):
+        packer.add(_records(messages, range(begin, end), ticks, deltas))
+        yield work
+    return packer.finish(offset, epoch)
+
+
+def _records(
+    messages: Messages, indexes: range, ticks: Sequence[int], deltas: Sequence[int]
+) -> list[Record]:
     records = []
-    for index, payload in enumerate(messages.payloads):
+    for index in indexes:
+        payload = messages.payloads[index]
         headers = messages.properties[index] if messages.properties else ()
         value: bytes | None = payload
         if not payload and is_tombstone(payload, headers):
@@ -40,4 +60,4 @@ def batch_of(
         key = messages.keys[index] if messages.keys else b""
         delta = deltas[index] if deltas else index
         records.append(Record(delta, ticks[index] // 1000, key or None, value, headers))
-    return pack(records, base_offset=offset, leader_epoch=leader_epoch)
+    return records

@@ -11,8 +11,9 @@ slices, one after another. Nothing reads the vcid, which in a restored channel i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from operator import attrgetter
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 from msgspec import Struct
@@ -20,6 +21,7 @@ from xxhash import xxh3_64_intdigest
 
 from woodpecker.codec.compression import NONE, Buffer, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.streaming.codec.message_columns import STEP_VALUES, WORK_VALUES, PackedProperties
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.values import Properties
 
@@ -30,6 +32,12 @@ PLAIN = 0  # native messages or a broadcast: position (seq + i, 0), tick + i
 TRANSACTION = 1  # a native transaction, or a large message that was joined: position (seq, i), tick
 KAFKA = 2  # a record batch, which is the only payload: position (seq, i), tick
 _OVERHEAD_BYTES = 48  # roughly what an entry takes beyond its messages
+
+if TYPE_CHECKING:
+    _Row = Properties
+else:
+    # The decoder leaves properties packed, and ``decode_block`` wraps them.
+    _Row = msgspec.Raw
 
 
 class Entry(Struct, array_like=True, gc=False):
@@ -61,7 +69,7 @@ class Entry(Struct, array_like=True, gc=False):
     size_bytes: int
     payloads: Sequence[bytes]
     keys: Sequence[bytes] = ()
-    properties: Sequence[Properties] = ()
+    properties: Sequence[_Row] = ()
     types: Sequence[str] = ()
     indexes: Sequence[int] = ()
 
@@ -95,9 +103,14 @@ class BlockInfo(Struct, frozen=True, array_like=True, gc=False):
     newest_ms: int
 
 
-_encode = msgspec.msgpack.Encoder().encode
+def _rows(column: PackedProperties) -> list[msgspec.Raw]:
+    return [*map(msgspec.Raw, column.rows)]
+
+
+_encode = msgspec.msgpack.Encoder(enc_hook=_rows).encode
 _decode_block = msgspec.msgpack.Decoder(list[Entry]).decode
 _decode_index = msgspec.msgpack.Decoder(tuple[int, list[BlockInfo]]).decode
+_PROPERTIES = attrgetter("properties")
 _NEWEST, _MESSAGES = attrgetter("newest_ms"), attrgetter("messages")
 
 
@@ -234,6 +247,20 @@ def check_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> None
 
 def decode_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> list[Entry]:
     """Decode exactly the bytes of one block. Raises: Corrupt."""
+    entries = _parse_block(data, block, where)
+    for _ in _wrapping(entries):
+        pass
+    return entries
+
+
+def decoding_block(data: Buffer, block: BlockInfo, where: str) -> Generator[int, None, list[Entry]]:
+    """Do the same as ``decode_block``, and yield the work of each step if it has many properties."""
+    entries = _parse_block(data, block, where)
+    yield from _wrapping(entries)
+    return entries
+
+
+def _parse_block(data: Buffer, block: BlockInfo, where: str) -> list[Entry]:
     check_block(data, block, where=where)
     if block.compression != NONE:
         data = decompress(block.compression, data, block.raw_bytes, where=where)
@@ -241,3 +268,13 @@ def decode_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> lis
         return _decode_block(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt(f"{where}: block of a slice: {error}", where=where) from error
+
+
+def _wrapping(entries: list[Entry]) -> Iterator[int]:
+    for entry in filter(_PROPERTIES, entries):
+        rows = cast("Sequence[bytes]", entry.properties)
+        entry.properties = column = PackedProperties([], [])
+        for at in range(0, len(rows), STEP_VALUES):
+            if at:
+                yield STEP_VALUES // WORK_VALUES
+            column.add_rows([*map(bytes, rows[at : at + STEP_VALUES])])

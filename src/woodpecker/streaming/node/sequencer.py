@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import Struct
 
 from woodpecker.client.batch_queue import BatchQueue
+from woodpecker.core.batcher import EntryHeaders
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
@@ -26,11 +27,11 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.fold import Fold, Mismatch
 from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
-from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.core.write.admission import Admit, data_of, meta_of
 from woodpecker.streaming.core.write.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
+from woodpecker.streaming.node.write.columns import Prepared
 from woodpecker.streaming.node.write.turn import Answer as Answer  # noqa: PLC0414  offered here
 from woodpecker.streaming.node.write.turn import Sequenced, Turn
 
@@ -253,9 +254,8 @@ class Sequencer:
                     answer(refusal_of(error))
 
     def write(
-        self, admit: Admit, messages: Messages, headers: Sequence[Properties] | None,
-        now: ClockReading, answer: Answer,
-    ) -> BatchMeta:  # fmt: skip
+        self, admit: Admit, prepared: Prepared, now: ClockReading, answer: Answer
+    ) -> BatchMeta:
         """Sequence an admitted batch of a native producer.
 
         Those that arrive together share their item in the writer's queue, and their acknowledgement.
@@ -263,13 +263,19 @@ class Sequencer:
         Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended. ``answer``
             is then not called.
         """
-        data = data_of(self.fold, admit)
+        data, messages, headers = data_of(self.fold, admit), prepared.messages, prepared.headers
         turn = self._begin(admit.count, now, [answer])
         payload_bytes = data.size_bytes if headers is None else sum(map(len, messages.payloads))
         self._reserve(payload_bytes, admit.count, headers, has_messages=not data.hollow)
         batch = self._sequence(turn, data, admit.vcid, admit.count)
         turn.is_plain = data.number < 0 and batch.next_offset >= 0
-        self._hand_over_alone(turn, NOTHING if data.hollow else messages, data.size_bytes, headers)
+        self._hand_over_alone(
+            turn,
+            NOTHING if data.hollow else messages,
+            data.size_bytes,
+            headers,
+            prepared.extra_bytes,
+        )
         return batch.meta
 
     def write_entry(
@@ -369,7 +375,7 @@ class Sequencer:
         return Turn(tick, limit, now.monotonic_us, answers)
 
     def _reserve(
-        self, size_bytes: int, count: int, headers: Sequence[Properties] | None = None,
+        self, size_bytes: int, count: int, headers: Sequence[EntryHeaders] | None = None,
         *, has_messages: bool,
     ) -> None:  # fmt: skip
         """Make sure that the log takes these entries now, because the fold cannot take them back."""
@@ -447,16 +453,17 @@ class Sequencer:
         return error
 
     def _hand_over_alone(
-        self, turn: Turn, messages: Messages, size_bytes: int, headers: Sequence[Properties] | None
-    ) -> None:
+        self, turn: Turn, messages: Messages, size_bytes: int, headers: Sequence[EntryHeaders] | None,
+        extra_bytes: int = 0,
+    ) -> None:  # fmt: skip
         """Hand over a turn of one batch, which may join the turn before it."""
         (batch,) = turn.batches
         turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * batch.meta.count
-        batch.unpacked = LogBatch(batch.meta, turn.size_bytes, messages)
+        batch.unpacked = LogBatch(batch.meta, turn.size_bytes, messages, extra_bytes=extra_bytes)
         self._hand_over(turn, messages.payloads, headers)
 
     def _hand_over(
-        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None
+        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[EntryHeaders] | None
     ) -> None:
         """Give the writer a turn whose batches the fold already contains."""
         if self.ended is not None:
@@ -476,7 +483,7 @@ class Sequencer:
         turns.append(turn)
 
     def _submit(
-        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None
+        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[EntryHeaders] | None
     ) -> asyncio.Future[Any]:
         ticks = range(turn.tick, self.fold.last_tick + 1)
         # A replay takes seqs and ticks from the log's entries, so these must match the fold's.

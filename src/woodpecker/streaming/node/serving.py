@@ -21,6 +21,7 @@ from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
+from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.sequencer import Answer, Sequencer
 from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.node.upkeep.metrics import Counts
@@ -38,6 +39,7 @@ class Serving(Protocol):
     history: History
     sequencer: Sequencer
     tail: Tail
+    listeners: TailListeners
     runs: Runs
     slices: Slices
     index: OffsetIndex

@@ -7,14 +7,17 @@ descriptors, and without allocating anything.
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
+from woodpecker.runtime.work_budget import TURN_WORK, at_once
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 VALUES_MAX = 2_500_000  # a batch within the limits of the service has fewer
+STEP_COUNT = 20_000  # the values that one step counts
 VARINT, LENGTH_DELIMITED = 0, 2  # wire types
 FIXED_BYTES = {1: 8, 5: 4}
 ONE_BYTE = 127  # a varint up to here
@@ -34,6 +37,16 @@ class Parser:
         """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
         if len(data) > VALUES_MAX:
             check_values(data, self._inner)
+        return self._parse(data)
+
+    def in_steps(self, data: bytes | memoryview) -> Generator[int, None, Message]:
+        """Do the same as a call, and yield the work of each step."""
+        if len(data) > VALUES_MAX:
+            # The copy cannot change between the steps.
+            yield from _checking(data := bytes(data), self._inner, VALUES_MAX)
+        return self._parse(data)
+
+    def _parse(self, data: bytes | memoryview) -> Message:
         try:
             return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
         except DecodeError:
@@ -56,10 +69,13 @@ def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX)
 
     Raises: Refused(INVALID): it has more, or is malformed.
     """
-    if len(data) <= most:  # every value takes at least one byte
-        return
+    if len(data) > most:  # every value takes at least one byte
+        at_once(_checking(bytes(data), inner, most))
+
+
+def _checking(data: bytes, inner: Inner, most: int) -> Generator[int, None, None]:
     try:
-        left = _count(bytes(data), 0, len(data), inner, most)
+        left = yield from _count(data, 0, len(data), inner, most)
     except IndexError:
         raise _malformed() from None
     if left < 0:
@@ -67,12 +83,16 @@ def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX)
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
-def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> int:
+def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> Generator[int, None, int]:
     """Return ``left`` minus the values from ``at`` to ``end``. It is negative if there are too many.
 
     This may visit millions of values, so the common one-byte varints are decoded inline.
     """
+    pause_at = left - STEP_COUNT
     while at < end and left >= 0:
+        if left < pause_at:
+            pause_at = left - STEP_COUNT
+            yield TURN_WORK
         tag = data[at]
         at += 1
         if tag > ONE_BYTE:
@@ -88,7 +108,11 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> int:
                 raise _malformed()
             if tag >> 3 in inner:
                 below = inner[tag >> 3]
-                left = left - size if below is None else _count(data, at, at + size, below, left)
+                left = (
+                    left - size
+                    if below is None
+                    else (yield from _count(data, at, at + size, below, left))
+                )
             at += size
         elif wire == VARINT:
             _, at = _varint(data, at)

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import MISSING
 from enum import StrEnum
 from functools import cached_property
-from itertools import chain, compress, repeat
+from itertools import accumulate, chain, compress, pairwise, repeat
 from operator import attrgetter, call, itemgetter
 from typing import Any
 
@@ -25,6 +25,18 @@ from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
+from woodpecker.streaming.codec.message_columns import (
+    MESSAGE_VALUES,
+    STEP_VALUES,
+    joined_columns,
+    pair_counts,
+    parts_of,
+    steps_of,
+    values_of,
+)
+from woodpecker.streaming.codec.message_columns import (
+    packed as packed_properties,
+)
 from woodpecker.streaming.core import refusals, values
 from woodpecker.streaming.core.cluster import health, put_budget
 from woodpecker.streaming.core.queues.records import Disposition
@@ -389,40 +401,63 @@ def _put_messages(message: Any, value: frames.Messages) -> None:
     if value.types:
         message.types.extend(value.types)
     if value.properties:
-        message.property_counts.extend(map(len, value.properties))
+        message.property_counts.extend(pair_counts(value))
         pairs = list(chain.from_iterable(value.properties))
         message.property_names.extend([pair[0] for pair in pairs])
         message.property_values.extend([pair[1] for pair in pairs])
+
+
+def _without_payloads(value: frames.Messages) -> bytes:
+    message = values_pb2.Messages()
+    _put_messages(message, structs.replace(value, payloads=()))
+    return message.SerializeToString()
 
 
 def _get_messages(message: Any) -> frames.Messages:
     count = len(message.payloads)
     if count == 1 and len(message.ListFields()) == 1:
         return frames.Messages(payloads=(message.payloads[0],))
-    for name in ("keys", "types", "property_counts"):
-        if len(getattr(message, name)) not in {0, count}:
-            raise invalid(f"Messages: {name} is neither empty nor as long as payloads ({count})")
+    counts = _checked_counts(message)
     return frames.Messages(
         payloads=tuple(message.payloads[:]),
         keys=tuple(message.keys[:]),
-        properties=_properties(message),
+        properties=_properties(message, counts, 0) if counts else (),
         types=tuple(message.types[:]),
     )
 
 
-def _properties(message: Any) -> tuple[values.Properties, ...]:
-    counts = message.property_counts
-    total = len(message.property_names)
+def _getting_messages(message: Any) -> Generator[int, None, frames.Messages]:
+    """Do the same as ``_get_messages`` in steps, and pack the properties."""
+    counts, parts, first = _checked_counts(message), [], 0
+    for begin, end, work in steps_of(len(message.payloads), counts):
+        yield work
+        part = frames.Messages(
+            payloads=message.payloads[begin:end],
+            keys=message.keys[begin:end],
+            properties=packed_properties(_properties(message, counts[begin:end], first)) or (),
+            types=message.types[begin:end],
+        )
+        parts.append(part)
+        first += sum(counts[begin:end])
+    return joined_columns(parts)
+
+
+def _checked_counts(message: Any) -> list[int]:
+    """Return the number of each message's properties. Raises: Refused: the columns do not agree."""
+    count, total = len(message.payloads), len(message.property_names)
+    for name in ("keys", "types", "property_counts"):
+        if len(getattr(message, name)) not in {0, count}:
+            raise invalid(f"Messages: {name} is neither empty nor as long as payloads ({count})")
+    counts: list[int] = message.property_counts[:]
     if sum(counts) != total or len(message.property_values) != total:
         raise invalid("Messages: property_counts, property_names and property_values do not agree")
-    if not counts:
-        return ()
-    pairs = tuple(zip(message.property_names, message.property_values, strict=True))
-    found, first = [], 0
-    for count in counts:
-        found.append(pairs[first : first + count])
-        first += count
-    return tuple(found)
+    return counts
+
+
+def _properties(message: Any, counts: Sequence[int], first: int) -> tuple[values.Properties, ...]:
+    own = slice(first, first + sum(counts))
+    pairs = tuple(zip(message.property_names[own], message.property_values[own], strict=True))
+    return tuple([pairs[a:b] for a, b in pairwise(accumulate(counts, initial=0))])
 
 
 # ------------------------------------------------------------------------------ streams and requests
@@ -448,20 +483,52 @@ class FrameCodec:
 
     def encode(self, frame: Any) -> bytes:
         """Return the frame's bytes on the wire."""
-        message: Any = self.message()
         name, fill, has_messages = self._puts[type(frame)]
+        if has_messages and sum(map(len, frame.messages.payloads)) >= JOINED_FROM_BYTES:
+            return self._joined(frame, _without_payloads(frame.messages))
+        message: Any = self.message()
         inner = getattr(message, name)
         inner.SetInParent()
-        if not has_messages or sum(map(len, frame.messages.payloads)) < JOINED_FROM_BYTES:
-            fill(inner, frame)
-            return message.SerializeToString()  # type: ignore[no-any-return]  # bytes
+        fill(inner, frame)
+        return message.SerializeToString()  # type: ignore[no-any-return]  # bytes
+
+    def encode_or_steps(self, frame: Any) -> bytes | Generator[int, None, bytes]:
+        """Do the same as ``encode``, or return the steps that do so if that would take long."""
+        if self._puts[type(frame)][2]:
+            own = frame.messages
+            if (own.properties or own.types) and values_of(own) > STEP_VALUES:
+                return self._encoding(frame)
+        return self.encode(frame)
+
+    def _encoding(self, frame: Any) -> Generator[int, None, bytes]:
+        # In protobuf, a repeated field continues wherever it occurs again.
+        columns = []
+        for _, part, work in parts_of(frame.messages):
+            columns.append(_without_payloads(part))
+            yield work
+        return self._joined(frame, b"".join(columns))
+
+    def _joined(self, frame: Any, columns: bytes) -> bytes:
+        name, fill, _ = self._puts[type(frame)]
+        inner = getattr(self.message(), name)
         replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
-        fill(inner, replace(frame, messages=structs.replace(frame.messages, payloads=())))
-        columns = inner.messages.SerializeToString()
+        fill(inner, replace(frame, messages=frames.Messages(payloads=())))
         inner.ClearField("messages")
         number = inner.DESCRIPTOR.fields_by_name["messages"].number
         path = ((self._numbers[name], inner.SerializeToString()), (number, columns))
         return join(path, frame.messages.payloads)
+
+    def reading(self, data: bytes | memoryview) -> Generator[int, None, Any]:
+        """Do the same as ``read``, and yield the work of each step."""
+        message: Any = yield from self._parse.in_steps(data)
+        if message.WhichOneof("frame") != "batch":
+            return self.decode(message)
+        columns = message.batch.messages
+        if MESSAGE_VALUES * len(columns.payloads) + len(columns.property_names) <= STEP_VALUES:
+            return self.decode(message)
+        messages = yield from _getting_messages(columns)
+        columns.Clear()
+        return structs.replace(self.decode(message), messages=messages)
 
     def read(self, data: bytes | memoryview) -> Any:
         """Do the same as ``decode`` for the bytes of a client that is not trusted."""

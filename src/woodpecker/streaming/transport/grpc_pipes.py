@@ -8,12 +8,13 @@ frame.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.transport.direct import Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
@@ -21,22 +22,33 @@ from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
 
 CAPACITY = 2  # frames that wait beside gRPC's own buffers
+SMALL_BYTES = 16 << 10  # a frame up to this size is decoded at once
 
 
 class FramePipes:
     """The two pipes of one end of a stream.
 
     Args:
+        encode: returns the bytes, or the steps that lead to them.
         decode: returns the frame, or None for one that may be ignored.
+        decoding: does the same in steps.
+        encoding_work: is shared by the streams of a server, because one batch may go to them all.
     """
 
     def __init__(
-        self, what: str, encode: Callable[[Any], bytes], decode: Callable[[Any], Any]
+        self,
+        what: str,
+        encode: Callable[[Any], bytes | Generator[int, None, bytes]],
+        decode: Callable[[Any], Any],
+        decoding: Callable[[Any], Generator[int, None, Any]] | None = None,
+        encoding_work: WorkBudget | None = None,
     ) -> None:
         self.out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self.into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self._encode = encode
         self._decode = decode
+        self._decoding, self._decoding_work = decoding, WorkBudget()
+        self._encoding_work = encoding_work or WorkBudget()
 
     def offer(self, frame: Any) -> bool:
         """See ``PromptStream.offer``."""
@@ -55,6 +67,8 @@ class FramePipes:
             if (frame := await self.out.take(handle)) is None:
                 return
             data = frame if type(frame) is bytes else self._encode(frame)
+            if not isinstance(data, bytes):
+                data = await self._encoding_work.run(data)
             await route.write(data, has_more=self.out.has_frames)
 
     def _write_soon(self, direct: Direct, frame: Any) -> bool:
@@ -63,12 +77,16 @@ class FramePipes:
         except (TypeError, ValueError):
             # The writing task meets the same error, and reports it.
             return False
-        return direct.write_soon(data) or self.out.offer(data)
+        return isinstance(data, bytes) and (direct.write_soon(data) or self.out.offer(data))
 
     async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""
         while data is not None:
-            if (frame := self._decode(data)) is not None:
+            if self._decoding is None or len(data) <= SMALL_BYTES:
+                frame = self._decode(data)
+            else:
+                frame = await self._decoding_work.run(self._decoding(data))
+            if frame is not None:
                 await self.into.put(frame)
             data = await route.read(self._take)
 

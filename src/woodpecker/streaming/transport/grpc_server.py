@@ -20,6 +20,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -75,6 +76,7 @@ class GrpcServer:
         self._runtime = runtime
         self._services = Services()
         self._tasks = TaskSet(runtime)
+        self._encoding_work = WorkBudget()
         self._ends: dict[int, _ServerEnd] = {}
         self._streams: Counter[str] = Counter()  # by connection
         self._sessions = TokenSessions(runtime)
@@ -200,7 +202,7 @@ class GrpcServer:
         self, kind: StreamKind, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         route = GrpcRoute(context, self.settings, is_client=False)
-        end = _ServerEnd(route, STREAMS[kind], kind, self.settings.request_ms)
+        end = _ServerEnd(route, STREAMS[kind], kind, self.settings.request_ms, self._encoding_work)
         self._made += 1
         number = self._made
         self._ends[number] = end
@@ -235,12 +237,16 @@ class GrpcServer:
 class _ServerEnd:
     """The server's end of a stream, which stays usable after its gRPC call is cancelled."""
 
-    def __init__(self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int) -> None:
+    def __init__(
+        self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int, work: WorkBudget
+    ) -> None:
         self.principal: Principal = PRINCIPAL.get()
         self._route = route
         self._what = what
         self._first_ms = first_ms
-        self._pipes = FramePipes(what, method.down.encode, method.up.read)
+        self._pipes = FramePipes(
+            what, method.down.encode_or_steps, method.up.read, method.up.reading, work
+        )
         self._out, self._into = self._pipes.out, self._pipes.into
         self.offer, self.receive_or_pass = self._pipes.offer, self._into.take
 

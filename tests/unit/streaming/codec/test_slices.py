@@ -35,7 +35,7 @@ def written(compression=NONE):
 @pytest.mark.parametrize("compression", [NONE, ZSTD, LZ4])
 def test_a_slice_gives_its_entries_back_in_blocks(compression):
     data, stored = written(compression)
-    assert encode(read(data, stored)) == encode([ENTRIES[:1], ENTRIES[1:]])
+    assert encode(read(data, stored), enc_hook=list) == encode([ENTRIES[:1], ENTRIES[1:]])
     assert (stored.first_offset, stored.end_offset, stored.first_seq, stored.end_seq) == (
         5,
         15,

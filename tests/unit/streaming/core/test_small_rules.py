@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.archive.retention import kept_from, trim_point
-from woodpecker.streaming.core.read.filters import matches
+from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord, attached, committed
@@ -11,6 +11,7 @@ from woodpecker.streaming.core.tables.channels import Vchannel
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.core.write.rates import Mode, RateLoad, RateState, step
 from woodpecker.streaming.core.write.transactions import KEEP_ALIVE_OVER, TOO_OLD, Expiry
+from woodpecker.streaming.frames import Messages
 
 SECOND = 1_000_000
 
@@ -71,12 +72,12 @@ def test_slow_appends_stop_the_timers() -> None:
 
 
 def test_all_that_is_given_must_hold() -> None:
-    message = {"type_": "t", "key": b"k", "properties": ((b"a", b"1"), (b"b", b"2"))}
+    pairs = ((b"a", b"1"), (b"b", b"2"))
+    message = Messages(payloads=[b""], types=["t"], keys=[b"k"], properties=[pairs])
 
     def passes(where: Where) -> bool:
-        return matches(where, type_="t", key=b"k", properties=((b"a", b"1"), (b"b", b"2")))
+        return bool(passing(where, message, [0]))
 
-    assert message
     assert passes(ANYTHING)
     assert passes(Where(type="t", key=b"k", properties=((b"b", b"2"),)))
     assert not passes(Where(type="u"))

@@ -24,7 +24,7 @@ class Writer:
         self.futures: list[asyncio.Future[Any]] = []
         self.refuses: WoodpeckerError | None = None
 
-    def reserve(self, size_bytes: int, count: int, *, leave_headroom: bool) -> int:
+    def reserve(self, size_bytes: int, count: int, headers: Any, *, leave_headroom: bool) -> int:
         return self.next_seq
 
     def submit(self, entries: Any, *columns: Any) -> asyncio.Future[Any]:

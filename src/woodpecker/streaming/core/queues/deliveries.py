@@ -42,6 +42,7 @@ _SPANS = (
     "rejected",
 )
 _UNFINISHED = attrgetter(*(f"{name}.count" for name in _SPANS if name != "unread"))
+EXPIRED_RANGES = 5_000  # the most locks that one call of ``expire`` ends; the others stay due
 _DICTS = ("terms", "credit", "held", "silent", "reserved")
 _LISTS = ("_finished", "_returned", "_rejected", "_dead")
 
@@ -176,15 +177,19 @@ class Deliveries:
         Args:
             return_by_ms: nothing is given up before this time, because the worker may reconnect.
         """
-        for first, end, lock in self._unlock(worker, 0, NEVER) if self.held[worker] else ():
+        self.take_back(worker, (0, NEVER), return_by_ms)
+        self.credit.pop(worker, None)
+        self.silent.pop(worker, None)
+        del self.terms[worker], self.held[worker]
+
+    def take_back(self, worker: int, offsets: Range, return_by_ms: int) -> None:
+        """Do the part of ``detach`` that concerns the locks in a range."""
+        for first, end, lock in self._unlock(worker, *offsets) if self.held[worker] else ():
             if return_by_ms and self.gives_up(lock, Loss.DISAPPEARED):
                 self.orphaned.put(first, end, replace(lock, deadline_ms=return_by_ms))
                 self.due_ms = min(self.due_ms, return_by_ms)
             else:
                 self._lose(first, end, lock, Loss.DISAPPEARED)
-        self.credit.pop(worker, None)
-        self.silent.pop(worker, None)
-        del self.terms[worker], self.held[worker]
 
     def offer(self, start: int = 0) -> tuple[int, int, int, Waiting] | None:
         """Return whose turn it is and the lowest messages for them, from offset ``start`` on."""
@@ -378,7 +383,8 @@ class Deliveries:
             self.delayed.take(first, end)
             self._wait(first, end, replace(waiting, due_ms=0))
         self.silent = {worker: until for worker, until in self.silent.items() if until > now_ms}
-        for first, end, lock in [row for row in self.locked if row[2].deadline_ms <= now_ms]:
+        expired = [row for row in self.locked if row[2].deadline_ms <= now_ms]
+        for first, end, lock in expired[:EXPIRED_RANGES]:
             self._unlock(lock.worker, first, end)
             self._lose(first, end, lock, Loss.EXPIRED)
             self.silent[lock.worker] = self._deadline(lock.worker, now_ms)

@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.values import Properties, Where
+from collections.abc import Sequence
+
+from woodpecker.streaming.core.values import Where
+from woodpecker.streaming.frames import Messages
 
 
-def matches(where: Where, *, type_: str, key: bytes, properties: Properties) -> bool:
-    """Whether a message passes: all that is given must hold; a property must be there with that value."""
-    return (
-        (where.type is None or where.type == type_)
-        and (where.key is None or where.key == key)
-        and all(wanted in properties for wanted in where.properties)
-    )
+def passing(where: Where, messages: Messages, among: Sequence[int]) -> Sequence[int]:
+    """Return those of the indexes whose messages have everything that the filter gives."""
+    if where.key is not None:
+        among = _equal(messages.keys, where.key, among)
+    if where.type is not None:
+        among = _equal(messages.types, where.type, among)
+    if where.properties and among:
+        column, has_all = messages.properties, set(where.properties).issubset
+        among = [index for index in among if has_all(column[index])] if column else ()
+    return among
+
+
+def _equal(column: Sequence[object], wanted: object, among: Sequence[int]) -> Sequence[int]:
+    if not column:
+        return () if wanted else among
+    return [index for index in among if column[index] == wanted]

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import compress, islice
-from typing import TypeVar
 
 from msgspec import structs
 
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedBatch, KeyedRecord, read_head
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.codec.message_columns import (
+    joined_columns,
+    parts_of,
+    pick,
+    with_packed,
+    with_unpacked,
+)
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.values import is_tombstone
-from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import size_of
+from woodpecker.streaming.node.read.outgoing_batches import messages_of_entry
 
 SHORT_PARTS = 3
-
-T = TypeVar("T")
 
 
 class KafkaEntry:
@@ -65,36 +69,34 @@ class NativeEntry:
         self._indexes = entry.indexes or range(entry.messages)
 
     def steps(self) -> Iterator[list[KeyedRecord]]:
-        entry, indexes = self._entry, self._indexes
-        keys = entry.keys or [b""] * entry.messages
-        properties = entry.properties or [()] * entry.messages
-        for first in range(0, entry.messages, STEP_RECORDS):
-            yield [
-                KeyedRecord(
-                    indexes[at], keys[at] or None, is_tombstone(entry.payloads[at], properties[at])
-                )
-                for at in range(first, min(first + STEP_RECORDS, entry.messages))
-            ]
+        for first, part, _ in parts_of(messages_of_entry(self._entry)):
+            count = len(part)
+            indexes, keys = self._indexes[first : first + count], part.keys or [b""] * count
+            tombstones = map(is_tombstone, part.payloads, part.properties or [()] * count)
+            records = map(KeyedRecord, indexes, [key or None for key in keys], tombstones)
+            while step := list(islice(records, STEP_RECORDS)):
+                yield step
 
     def only(self, kept: bytearray) -> Iterator[Entry | None]:
-        def marked(column: Sequence[T]) -> list[T]:
-            return list(compress(column, kept))
-
-        entry, indexes = self._entry, marked(self._indexes)
-        messages = Messages(
-            payloads=marked(entry.payloads),
-            keys=marked(entry.keys),
-            properties=marked(entry.properties),
-        )
+        entry, indexes = self._entry, list(compress(self._indexes, kept))
+        parts, size_bytes = [], 0
+        for first, part, _ in parts_of(messages_of_entry(entry)):
+            if first:
+                yield None
+            chosen = list(compress(range(len(part)), kept[first : first + len(part)]))
+            plain = with_unpacked(pick(part, chosen))
+            size_bytes += size_of(plain)
+            parts.append(with_packed(plain))
+        messages = joined_columns(parts)
         yield structs.replace(
             entry,
             span=indexes[-1] + 1,
             messages=len(indexes),
-            size_bytes=size_of(messages),
+            size_bytes=size_bytes,
             payloads=messages.payloads,
             keys=messages.keys,
             properties=messages.properties,
-            types=marked(entry.types),
+            types=messages.types,
             indexes=indexes if indexes[-1] >= len(indexes) else (),
         )
 

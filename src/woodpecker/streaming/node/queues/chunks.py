@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Sequence
 from hashlib import blake2b
 from operator import attrgetter
@@ -10,17 +10,23 @@ from operator import attrgetter
 from msgspec import Struct
 
 from woodpecker.codec.kafka_records import HELD_RECORDS, STEP_RECORDS, has_doubtful_count, read_head
+from woodpecker.streaming.codec.message_columns import (
+    STEP_VALUES,
+    cut,
+    pair_counts,
+    steps_of,
+    values_of,
+)
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.streaming.core.read.assembly import Delivery
+from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.values import ANYTHING, Where
-from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
     cost_of,
-    passes,
     unpack_part,
     whole_of,
     whole_of_entry,
@@ -60,12 +66,10 @@ class Part:
 
     def narrow(self, lowest: int, where: Where) -> None:
         """Leave out the messages below an offset, and those that do not pass a filter."""
-        messages, is_filtered = self._whole.messages, where != ANYTHING
-        self.present = merged(
-            (at, at + 1)
-            for number, at in enumerate(self._offsets)
-            if at >= lowest and (not is_filtered or passes(where, messages, number))
-        )
+        offsets = self._offsets
+        kept = range(bisect_left(offsets, lowest), len(offsets))
+        chosen = map(offsets.__getitem__, passing(where, self._whole.messages, kept))
+        self.present = merged((at, at + 1) for at in chosen)
         self.is_whole = self.present == ((self.offset, self.end),)
 
     def keys(self, first: int, end: int) -> list[int | None]:
@@ -83,30 +87,46 @@ class Part:
         whole = self._whole
         if end - first == len(whole.seqs):
             return whole
-        low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
-        all_ = whole.messages
-        messages = Messages(
-            payloads=all_.payloads[low:high],
-            keys=all_.keys[low:high],
-            properties=all_.properties[low:high],
-            types=all_.types[low:high],
-        )
-        return OutgoingBatch(
-            seqs=whole.seqs[low:high],
-            indexes=whole.indexes[low:high],
-            ticks=whole.ticks[low:high],
-            messages=messages,
-            cost_bytes=cost_of(messages),
-            low=whole.low,
-            term=whole.term,
-            offset=first,
-        )
+        return _between(whole, bisect_left(self._offsets, first), bisect_left(self._offsets, end))
+
+
+def _between(whole: OutgoingBatch, low: int, high: int) -> OutgoingBatch:
+    messages = cut(whole.messages, low, high)
+    return OutgoingBatch(
+        seqs=whole.seqs[low:high],
+        indexes=whole.indexes[low:high],
+        ticks=whole.ticks[low:high],
+        messages=messages,
+        cost_bytes=cost_of(messages),
+        low=whole.low,
+        term=whole.term,
+        offset=whole.offset_at(low),
+    )
+
+
+class _Divided:
+    """Native messages that are too many for one part.
+
+    Attributes:
+        first_indexes: how far each part begins from ``offset``.
+    """
+
+    def __init__(self, whole: OutgoingBatch, offset: int) -> None:
+        self._whole = whole
+        self._steps = list(steps_of(len(whole.seqs), pair_counts(whole.messages)))
+        self.first_indexes = [whole.offset_at(begin) - offset for begin, _, _ in self._steps]
+
+    def part(self, number: int) -> tuple[int, OutgoingBatch]:
+        """Return the work and the messages of one part."""
+        begin, end, work = self._steps[number]
+        return work, _between(self._whole, begin, end)
 
 
 class Chunk:
     """The messages of one batch, transaction or archive entry.
 
-    Native messages form one part. A Kafka batch is unpacked part by part, and only where it must be.
+    Native messages form one part, unless they are too many for one step. A Kafka batch is unpacked
+    part by part, and only where it must be.
 
     Attributes:
         offset, end: the range of its offsets.
@@ -118,7 +138,7 @@ class Chunk:
     """
 
     __slots__ = (
-        "_has_gaps", "_lowest", "_parts", "_source", "_unpacker", "_where", "end", "is_whole",
+        "_divided", "_has_gaps", "_lowest", "_parts", "_source", "_unpacker", "_where", "end", "is_whole",
         "native", "offset", "present", "record_batch", "seq", "size_bytes", "term",
     )  # fmt: skip
 
@@ -141,15 +161,19 @@ class Chunk:
         if self.record_batch is None:
             whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
             self.size_bytes = max(self.size_bytes, whole.cost_bytes)
-            self.native = Part(whole, self.offset, self.end, self.size_bytes)
-            self.present, self.is_whole = self.native.present, self.native.is_whole
+            if self.size_bytes < STEP_VALUES or values_of(whole.messages) <= STEP_VALUES:
+                self.native = Part(whole, self.offset, self.end, self.size_bytes)
+                self.present, self.is_whole = self.native.present, self.native.is_whole
+                return
+            self._divided = _Divided(whole, self.offset)
+            self.is_whole = len(whole.seqs) == self.end - self.offset
         else:
             head = read_head(self.record_batch)
             self._has_gaps = head.count < self.end - self.offset
-            self.present = ((self.offset, self.end),)
             self.is_whole = not (self._has_gaps or has_doubtful_count(head))
-            self._unpacker: Unpacker | None = None
-            self._parts: dict[int, Part] = {}  # by number, and the first is dropped first
+        self.present = ((self.offset, self.end),)
+        self._unpacker: Unpacker | None = None
+        self._parts: dict[int, Part] = {}  # by number, and the first is dropped first
 
     def narrow(self, lowest: int, where: Where) -> None:
         """Leave out the messages below ``lowest``, which were trimmed, and those a filter excludes."""
@@ -164,21 +188,24 @@ class Chunk:
 
     def unpack(self, offset: int) -> Generator[int, None, Part]:
         """Return the part with an offset, and yield the work of each step. No step is ever lost."""
-        if self.record_batch is None:
-            assert self.native is not None
+        if self.native is not None:
             return self.native
-        unpacker = self._unpacker = self._unpacker or Unpacker(self.record_batch)
-        # Unlike ``yield from``, this leaves the opening intact if the caller gives up for now.
-        for work in unpacker.opening:
-            yield work
         is_narrowed = self._lowest > self.offset or self._where != ANYTHING
-        self.is_whole = unpacker.is_readable and not (self._has_gaps or is_narrowed)
-        number = unpacker.parts_from(offset - self.offset)[0]
+        unpacker = None
+        if self.record_batch is not None:
+            unpacker = self._unpacker = self._unpacker or Unpacker(self.record_batch)
+            # Unlike ``yield from``, this leaves the opening intact if the caller gives up for now.
+            for work in unpacker.opening:
+                yield work
+            self.is_whole = unpacker.is_readable and not (self._has_gaps or is_narrowed)
+        firsts = (unpacker or self._divided).first_indexes
+        number = max(0, bisect_right(firsts, offset - self.offset) - 1)
         if (part := self._parts.pop(number, None)) is not None:
             self._parts[number] = part
             return part
-        work, whole = unpack_part(self._source, unpacker, number)
-        firsts = unpacker.first_indexes
+        work, whole = (
+            unpack_part(self._source, unpacker, number) if unpacker else self._divided.part(number)
+        )
         first = self.offset + firsts[number] if number else self.offset
         end = self.offset + firsts[number + 1] if number + 1 < len(firsts) else self.end
         part = self._parts[number] = Part(whole, first, end, whole.cost_bytes)

@@ -13,7 +13,12 @@ from collections.abc import Callable
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core.queues.records import QueueProgress, in_parts
+from woodpecker.streaming.core.queues.records import (
+    RANGES_PER_RECORD,
+    REJECTIONS_PER_RECORD,
+    QueueProgress,
+    in_parts,
+)
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.sequencer import Answer
@@ -42,6 +47,8 @@ class ProgressWriter:
         self._unwritten: deque[QueueProgress] = deque()
         self._waiting: list[Answer] = []
         self._is_busy = self._is_closed = False
+        # The records so far and the answers of a long write, between two of its steps.
+        self._paused: tuple[list[QueueProgress], list[Answer]] | None = None
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None  # while acknowledgements are gathered
 
@@ -89,11 +96,29 @@ class ProgressWriter:
         if not self._unwritten and not self._waiting:
             return
         answers, self._waiting, self._is_busy = self._waiting, [], True
-        written, refusal = [], None
+        self._write_step([], answers)
+
+    def flush(self) -> None:
+        """Do the same as ``write`` without pauses, because the leader is about to stop."""
+        self.write()
+        while self._paused is not None:
+            self._resume()
+
+    def _resume(self) -> None:
+        if (paused := self._paused) is not None:
+            self._paused = None
+            self._write_step(*paused)
+
+    def _write_step(self, written: list[QueueProgress], answers: list[Answer]) -> None:
+        refusal = None
         try:
             while self._unwritten:
                 self._leader.write_record(self._unwritten[0])
                 written.append(self._unwritten.popleft())
+                if self._unwritten and _is_full(written[-1]):
+                    self._paused = written, answers
+                    self._loop.call_soon(self._resume)
+                    return
         except Refused as error:
             refusal = error.refusal
         self._leader.sequencer.after_all(partial(self._settled, written, answers, refusal))
@@ -120,6 +145,8 @@ class ProgressWriter:
     def close(self, refusal: Refusal) -> None:
         """Refuse those who wait for the next write, after the answers of the one in flight."""
         waiting, self._waiting, self._is_closed = self._waiting, [], True
+        if self._paused is not None:
+            waiting, self._paused = self._paused[1] + waiting, None
         self._unwritten.clear()
         self._stop_gathering()
 
@@ -129,3 +156,8 @@ class ProgressWriter:
 
         if waiting:
             self._leader.sequencer.after_all(refuse)
+
+
+def _is_full(record: QueueProgress) -> bool:
+    ranges = len(record.finished) + len(record.returned) + len(record.dead)
+    return ranges >= RANGES_PER_RECORD or len(record.rejected) >= REJECTIONS_PER_RECORD

@@ -25,7 +25,7 @@ from woodpecker.streaming.core.queues.records import (
     Rejection,
     StartQueue,
 )
-from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged
+from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged, overlapping
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import Start
@@ -47,6 +47,7 @@ from woodpecker.streaming.node.sequencer import Answer
 # Looking for expired locks and delays passes over all of them. Pausing a millisecond for this many
 # keeps that to a few percent of the time, however many different deadlines there are.
 RANGES_PER_PAUSE_MS = 200
+STEP_RANGES = 500  # scattered locks are settled or taken back so many at a time
 
 UNLIMITED = 1 << 62
 _NO_OFFSETS = Offsets()
@@ -159,10 +160,22 @@ class Queue:
         worker.ended = why
         del self._workers[worker.number]
         # Kafka's clients cannot reclaim their locks.
-        self.state.detach(worker.number, 0 if worker.is_kafka else self.now_ms() + rules.RETURN_MS)
+        return_by_ms = 0 if worker.is_kafka else self.now_ms() + rules.RETURN_MS
+        self._detach(self.state, worker.number, 0, return_by_ms)
         if not self._workers:
             self._drop_payloads()
             self._quota.leave()
+
+    def _detach(self, state: Deliveries, number: int, first: int, return_by_ms: int) -> None:
+        """Take back a worker's locks from an offset on, in steps if they are scattered."""
+        rows = state.locked.rows
+        at = overlapping(rows, first, NEVER)[0] + STEP_RANGES
+        if state.held[number] <= STEP_RANGES or at >= len(rows):
+            state.detach(number, return_by_ms)
+        else:
+            state.set_credit(number, 0)
+            state.take_back(number, (first, end := rows[at][0]), return_by_ms)
+            asyncio.get_running_loop().call_soon(self._detach, state, number, end, return_by_ms)
         self.wake()
 
     def lock_rest(self, worker: AttachedWorker, handout: Handout) -> None:
@@ -383,7 +396,7 @@ class Queue:
 
     def write_progress(self) -> None:
         """Write what has happened without waiting for more."""
-        self._writer.write()
+        self._writer.flush()
 
     def end(self, why: Refusal) -> None:
         """Stop for good, and tell the workers. Their locks are forgotten, not returned."""
@@ -610,7 +623,7 @@ class AttachedWorker:
 
         Raises: Refused: the worker has ended; INVALID.
         """
-        queue, checked = self.queue, self._checked(ranges)
+        queue, checked = self.queue, self.checked(ranges)
         if delay_ms:
             most_ms = LOCK_MAX_MS if disposition is Disposition.EXTEND else DELAY_MAX_MS
             if not 0 <= delay_ms <= most_ms:
@@ -634,7 +647,7 @@ class AttachedWorker:
 
     def abandon(self, loss: rules.Loss, ranges: Iterable[Range]) -> None:
         """Return messages that its program had not finished when it ended. Raises: Refused."""
-        self.queue.state.abandon(self.number, self._checked(ranges), loss)
+        self.queue.state.abandon(self.number, self.checked(ranges), loss)
         self.queue.wake()
 
     def release_all(self) -> None:
@@ -653,7 +666,7 @@ class AttachedWorker:
 
         Raises: Refused: the worker has ended; INVALID.
         """
-        queue, checked = self.queue, self._checked(ranges)
+        queue, checked = self.queue, self.checked(ranges)
         if generation != queue.state.generation:
             return checked
         queue.wake()
@@ -664,7 +677,8 @@ class AttachedWorker:
         if self.ended is None:
             self.queue.remove(self, invalid("this worker has left its queue").refusal)
 
-    def _checked(self, ranges: Iterable[Range]) -> Ranges:
+    def checked(self, ranges: Iterable[Range]) -> Ranges:
+        """Return the ranges merged. Raises: Refused: the worker has ended; INVALID."""
         if self.ended is not None:
             raise Refused(self.ended)
         given = tuple(ranges)

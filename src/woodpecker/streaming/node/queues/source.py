@@ -126,7 +126,8 @@ async def _chunk_of(leader: Leading, batch: NumberedBatch) -> Chunk:
     source = batch.source
     if isinstance(source, Entry):
         return Chunk(source, source.seq)
-    return simple_chunk(source) or Chunk(await delivery_of(leader, source), source.meta.seq)
+    simple = simple_chunk(source) if source.is_ready else None
+    return simple or Chunk(await delivery_of(leader, source), source.meta.seq)
 
 
 async def resolve_start(leader: Leading, vcid: int, start: Start | int) -> int:

@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
+from msgspec import structs
+
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
+from woodpecker.streaming.codec.message_columns import joined_columns
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
 from woodpecker.streaming.core.queues.rules import Blame, Loss
@@ -17,9 +20,8 @@ from woodpecker.streaming.core.queues.spans import Range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Handout
-from woodpecker.streaming.node.queues.queue import AttachedWorker
+from woodpecker.streaming.node.queues.queue import STEP_RANGES, AttachedWorker
 from woodpecker.streaming.node.read.consume_stream import room_problem
-from woodpecker.streaming.node.read.outgoing_batches import joined_columns
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.ports import Stream
@@ -134,12 +136,16 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
                 await self._join(frame)
             elif isinstance(frame, frames.Close):
                 break
+            elif type(frame) is work_frames.Settle and len(frame.offsets) > STEP_RANGES:
+                await self._settle_in_steps(frame)
             elif isinstance(frame, _OfWorker):
                 self._serve(frame)
         await self._close()
 
     def _take_at_once(self, frame: WorkUp) -> bool:
         if not isinstance(frame, _OfWorker) or self._outbox.size_bytes >= self._most_bytes:
+            return False
+        if type(frame) is work_frames.Settle and len(frame.offsets) > STEP_RANGES:
             return False
         self._serve(frame)
         return True
@@ -149,7 +155,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             return
         try:
             if type(frame) is work_frames.Settle:
-                self._settle(seat, frame)
+                self._settle(seat, frame, ranges_of(frame.offsets), seat.loss_of(frame))
             elif type(frame) is work_frames.Demand:
                 seat.demand(frame.total)
                 self._feed(seat)
@@ -273,8 +279,25 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
 
     # --- settling ---
 
-    def _settle(self, seat: _Seat, frame: work_frames.Settle) -> None:
+    async def _settle_in_steps(self, frame: work_frames.Settle) -> None:
+        if (seat := self._seats.get(frame.worker)) is None:
+            return
         ranges, loss = ranges_of(frame.offsets), seat.loss_of(frame)
+        # Only the last step asks for the confirmation and brings new credit.
+        silent, done = structs.replace(frame, number=0, total=0), 0
+        try:
+            seat.worker.checked([ranges[0], ranges[-1]])
+            while len(ranges) - done > STEP_RANGES:
+                self._settle(seat, silent, ranges[done : done + STEP_RANGES], loss)
+                done += STEP_RANGES
+                await self._leader.runtime.sleep_ms(0)
+            self._settle(seat, frame, ranges[done:], loss)
+        except Refused as error:
+            self._end(seat, error.refusal)
+
+    def _settle(
+        self, seat: _Seat, frame: work_frames.Settle, ranges: Sequence[Range], loss: Loss | None
+    ) -> None:
         if loss is None:
             seat.worker.settle(
                 frame.disposition,

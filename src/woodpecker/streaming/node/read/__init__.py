@@ -6,4 +6,7 @@ for an age, ``moving_starts.py`` first finds the position and the offset of the 
 ``locating.py``. That needs a read, so an age is applied this way only when a client asks for the
 start, or before a log without an archive is trimmed. Otherwise the archiver moves the start by
 whole slices.
+
+Large batches are decoded and filtered in steps (``streaming/codec/message_columns.py``), for which
+the consumers of a channel take turns. The readers of a large message share it (``sharing.py``).
 """

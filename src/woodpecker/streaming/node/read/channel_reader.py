@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from msgspec import structs
 
 from woodpecker.errors import Corrupt, OutOfRange
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive.search import Wanted, read_low
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
@@ -23,7 +24,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import LogBatch
-from woodpecker.streaming.node.read.outgoing_batches import cost_of
+from woodpecker.streaming.node.read.outgoing_batches import cost_of, decoding
 from woodpecker.streaming.node.read.runs import Run
 from woodpecker.streaming.node.read.tail import Content
 from woodpecker.streaming.node.serving import Serving
@@ -276,6 +277,8 @@ async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
     """
     meta, body = batch.meta, batch.meta.column.body
     if isinstance(body, Data) and body.txn < 0:
+        if not batch.is_ready:
+            await WorkBudget().run(batch.decode())
         return plain_delivery(meta, batch)
     first = body.txn if isinstance(body, Data) else meta.seq
     assembly: Assembly[LogBatch] = Assembly(
@@ -290,6 +293,7 @@ async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
     if delivery is None:
         where = f"seq {meta.seq}"
         raise Corrupt(f"the batch at {where} has an offset but no messages", where=where)
+    await WorkBudget().run(decoding(delivery))
     return await _joined(serving, delivery) if delivery.is_joined else delivery
 
 
@@ -305,17 +309,21 @@ async def _content(serving: Serving, piece: Piece[LogBatch]) -> LogBatch:
 
 async def _joined(serving: Serving, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
     """Return the delivery with the whole message in its first piece, and nothing in the others."""
+    work = WorkBudget()
+
+    async def messages_of(piece: Piece[LogBatch]) -> Messages:
+        return await work.run((await _content(serving, piece)).decode())
 
     async def read() -> list[bytes]:
         # Readers that were woken together must meet here before the first of them has finished.
         await serving.runtime.sleep_ms(0)
         parts: list[bytes] = []
         for piece in delivery.pieces:
-            parts += (await _content(serving, piece)).messages.payloads
+            parts += (await messages_of(piece)).payloads
         return [join(parts)]
 
     first, *others = delivery.pieces
-    head = (await _content(serving, first)).messages
+    head = await messages_of(first)
     message = Messages(
         payloads=await serving.runs.joined.get(delivery.seq, read),
         keys=head.keys[:1],

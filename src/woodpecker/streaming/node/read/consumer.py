@@ -24,11 +24,11 @@ from dataclasses import replace
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery
+from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
@@ -41,10 +41,8 @@ from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_o
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
     Unpacking,
-    cost_of,
     outgoing_of,
     outgoing_of_entry,
-    passes,
 )
 from woodpecker.streaming.node.read.starts import FROM_FIRST_KEPT, Begin
 from woodpecker.streaming.node.refusals import refusal_from
@@ -100,9 +98,9 @@ class ServedConsumer:
         self._reader.follows_start = wish.start.form in FROM_FIRST_KEPT
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
-        # The rest of the Kafka batch to which they belong.
+        # The remaining steps of the batch to which they belong.
         self._unpacking: Unpacking | None = None
-        self._work = WorkBudget()
+        self._work = serving.listeners.work_of(wish.vcid)
         # The batch of an open transaction before which the consumer has paused.
         self._paused_at: BatchMeta | None = None
         # True if the archive or the channel's start has passed the next transactional batch.
@@ -351,14 +349,17 @@ class ServedConsumer:
     def _take_ephemeral(self, ephemeral: Ephemeral) -> None:
         messages = ephemeral.messages
         count = len(messages)
-        if not all(passes(self._where, messages, index) for index in range(count)):
+        if (
+            ephemeral.size_bytes > self._credit
+            or len(passing(self._where, messages, range(count))) < count
+        ):
             return
         outgoing = OutgoingBatch(
             seqs=[ephemeral.seq] * count,
             indexes=(),
             ticks=[ephemeral.tick] * count,
             messages=messages,
-            cost_bytes=cost_of(messages),
+            cost_bytes=ephemeral.size_bytes,
             low=-1,
             term=self._serving.term,
             ephemeral=True,
@@ -390,12 +391,17 @@ class ServedConsumer:
         return not self.is_ended
 
     def _unpack_more(self) -> OutgoingBatch | None:
-        """Return the next messages of a Kafka batch, unless it ends or others must run first."""
+        """Return the next messages of a batch, unless it ends or others must run first."""
         while self._unpacking is not None:
             if self._work.is_spent:
-                self._work.when_refilled(self._resume)
+                self._work.when_refilled(self._on_work_turn)
                 break
-            if (step := next(self._unpacking, None)) is None:
+            try:
+                step = next(self._unpacking, None)
+            except WoodpeckerError as error:
+                self.refuse(refusal_from(error))
+                break
+            if step is None:
                 self._unpacking = None
                 break
             work, outgoing = step
@@ -403,6 +409,12 @@ class ServedConsumer:
             if outgoing is not None:
                 return outgoing
         return None
+
+    def _on_work_turn(self) -> None:
+        # By the time that its task ran, other consumers would have spent the budget again.
+        if self._task is not None and self._unpacking is not None:
+            self._send_held()
+        self._resume()
 
     def _refuse_if_removed(self, outgoing: OutgoingBatch) -> bool:
         """End the consumer if the channel's start has passed its next message [C120]."""

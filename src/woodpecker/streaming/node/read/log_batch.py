@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from itertools import chain
 
 from msgspec import Struct, structs
 
 from woodpecker import Batch
-from woodpecker.client.batch import columns_of
+from woodpecker.client.batch import block_of, columns_of
 from woodpecker.codec.kafka_records import record_count
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
+from woodpecker.streaming.codec.message_columns import (
+    PAIR_OVERHEAD_BYTES,
+    PackedProperties,
+    joined_columns,
+    packed,
+    steps_of,
+)
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 
 ENTRY_OVERHEAD_BYTES = 64  # the approximate cost of an entry beyond its own bytes
-PAIR_OVERHEAD_BYTES = 16  # the same for a property
+OBJECT_BYTES = 56  # the further memory of a key, or of one message's packed properties
 
 
 class LogBatch(Struct, eq=False, gc=False):
@@ -28,13 +37,16 @@ class LogBatch(Struct, eq=False, gc=False):
 
     Attributes:
         meta: the batch metadata.
-        size_bytes: the memory that it occupies, which is also the consumer credit that it uses.
+        size_bytes: the consumer credit that it uses.
+        extra_bytes: what it occupies in the tail buffer beyond that.
     """
 
     meta: BatchMeta
     size_bytes: int
     _messages: Messages | None
     _batch: Batch | None = None
+    _steps: Generator[int, None, Messages] | None = None
+    extra_bytes: int = 0
 
     def at_offset(self, offset: int) -> LogBatch:
         """Return a copy with ``offset`` set, for a batch written before offsets were counted."""
@@ -54,9 +66,30 @@ class LogBatch(Struct, eq=False, gc=False):
         """The messages, one per log entry. Raises: Corrupt."""
         if self._messages is None:
             assert self._batch is not None
-            self._messages = _messages_of(self._batch, self.meta)
-            self._batch = None
+            if not self.is_ready:
+                return at_once(self.decode())
+            self._messages, self._batch = _without_headers(self._batch, self.meta), None
         return self._messages
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether ``messages`` is quick. Otherwise a server runs ``decode`` first."""
+        batch = self._batch
+        return batch is None or isinstance(self.meta.column.body, Records) or not batch.has_headers
+
+    def decode(self) -> Generator[int, None, Messages]:
+        """Return ``messages``, and yield the work of each step. Its readers share the steps."""
+        while self._batch is not None and not self.is_ready:
+            # After an error, the next reader begins again and so meets it too.
+            steps, self._steps = self._steps or _decoding(self._batch, self.meta), None
+            try:
+                work = next(steps)
+            except StopIteration as end:
+                self._messages, self._batch = end.value, None
+            else:
+                self._steps = steps
+                yield work
+        return self.messages
 
 
 class PackedBatch(Struct, frozen=True, gc=False):
@@ -130,34 +163,52 @@ def size_of(messages: Messages) -> int:
     size = sum(map(len, messages.payloads))
     if messages.keys:
         size += sum(map(len, messages.keys))
-    return size + sum(map(size_of_pairs, messages.properties)) if messages.properties else size
+    if not (column := messages.properties):
+        return size
+    if type(column) is PackedProperties:
+        return size + sum(column.sizes())
+    size += sum(map(len, chain.from_iterable(chain.from_iterable(column))))
+    return size + PAIR_OVERHEAD_BYTES * sum(map(len, column))
 
 
-def size_of_pairs(pairs: Properties) -> int:
-    """Return the size of one message's properties, including their overhead."""
-    return sum(len(name) + len(value) + PAIR_OVERHEAD_BYTES for name, value in pairs)
+def sizes_of_pairs(column: Sequence[Properties]) -> Iterator[int]:
+    """Return the size of each message's properties, including their overhead."""
+    if type(column) is PackedProperties:
+        return column.sizes()
+    return (sum(map(len, chain(*pairs))) + PAIR_OVERHEAD_BYTES * len(pairs) for pairs in column)
 
 
-def _messages_of(batch: Batch, meta: BatchMeta) -> Messages:
+def memory_of_headers(batch: Batch) -> int:
+    """Return the memory for the headers of a block, both as they are stored and decoded."""
+    stored_bytes = block_of(batch).header_bytes
+    return stored_bytes and 2 * (stored_bytes + OBJECT_BYTES * len(batch))
+
+
+def _without_headers(batch: Batch, meta: BatchMeta) -> Messages:
     at = meta.seq - batch.first_seq
     payloads = batch.payloads[at : at + meta.count]
-    if isinstance(meta.column.body, Records):
+    if isinstance(meta.column.body, Records) or not (type_ := type_of(meta)):
         return Messages(payloads=payloads)
-    type_ = type_of(meta)
-    types: Sequence[str] = [type_] * meta.count if type_ else ()
-    if not batch.has_headers:
-        return Messages(payloads=payloads, types=types)
-    split = [split_headers(pairs) for pairs in batch.headers[at : at + meta.count]]
-    keys = [key for _, key, _ in split]
-    properties: list[Properties] = [pairs for pairs, _, _ in split]
-    if any(own is not None for _, _, own in split):
-        types = [type_ if own is None else own for _, _, own in split]
-    return Messages(
-        payloads=payloads,
-        keys=keys if any(keys) else (),
-        properties=properties if any(properties) else (),
-        types=types,
-    )
+    return Messages(payloads=payloads, types=[type_] * meta.count)
+
+
+def _decoding(batch: Batch, meta: BatchMeta) -> Generator[int, None, Messages]:
+    bare, block, type_ = _without_headers(batch, meta), block_of(batch), type_of(meta)
+    headers, at, count = block.stored_headers, meta.seq - block.header.base_seq, len(bare)
+    parts = []
+    for begin, end, work in steps_of(count, headers.counts[at : at + count]):
+        split = map(split_headers, headers.between(at + begin, at + end))
+        properties, keys, own_types = zip(*split, strict=True)
+        types = [type_ if own is None else own for own in own_types]
+        part = Messages(
+            payloads=bare.payloads[begin:end],
+            keys=[*keys] if any(keys) else (),
+            properties=packed(properties) if any(properties) else (),
+            types=types if any(types) else (),
+        )
+        parts.append(part)
+        yield work
+    return joined_columns(parts)
 
 
 def type_of(meta: BatchMeta) -> str:

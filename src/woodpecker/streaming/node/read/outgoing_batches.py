@@ -1,31 +1,46 @@
 """Turns deliveries into Data frames, applying the consumer's filter, end bound and credit.
 
 A plain batch without a filter is passed on unchanged. Single messages are inspected only when some
-of them must be selected.
+of them must be selected. Large native batches are decoded and filtered in steps. Only the credit
+divides them into frames, because ``consume_batches`` yields a transaction as one list.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
-from itertools import accumulate, repeat
+from collections.abc import Generator, Iterator, Sequence
+from itertools import accumulate, chain, repeat, takewhile
 from operator import add
 
 from msgspec import Struct, structs
 
+from woodpecker.streaming.codec.message_columns import (
+    WORK_VALUES,
+    cut,
+    joined_columns,
+    parts_of,
+    pick,
+    values_of,
+    with_packed,
+)
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.read.assembly import Delivery, join
-from woodpecker.streaming.core.read.filters import matches
-from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Properties, Stop, Where
+from woodpecker.streaming.core.read.filters import passing
+from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop, Where
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.node.read.log_batch import (
     ENTRY_OVERHEAD_BYTES,
     LogBatch,
     size_of,
-    size_of_pairs,
+    sizes_of_pairs,
 )
 from woodpecker.streaming.unpacking import Unpacker
+
+# Native messages up to this cost are handed over at once, without and with a filter.
+SMALL_BYTES, SMALL_FILTERED_BYTES = 64 << 10, 4 << 10
+FEW_PROPERTIES = 16  # in a filter
+WORK_BYTES = 4 << 10  # sending this much is one unit of work
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
@@ -79,9 +94,8 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         """Split into the messages that fit in ``credit_bytes`` and the rest."""
         if self.cost_bytes <= credit_bytes:
             return self, None
-        costs = list(accumulate(_costs(self.messages), initial=0))
-        fitting = bisect_right(costs, credit_bytes, lo=1) - 1
-        return self.divide(fitting, costs[fitting])
+        costs = [0, *takewhile(credit_bytes.__ge__, accumulate(_costs(self.messages)))]
+        return self.divide(len(costs) - 1, costs[-1])
 
     def first(self) -> tuple[OutgoingBatch, OutgoingBatch | None]:
         """Split into the first message, whatever its size, and the rest."""
@@ -97,25 +111,27 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
             return None, self
         if count == len(self.seqs):
             return self, None
+        # The costs of single messages may add up to a little more than that of their batch.
+        rest_bytes = max(self.cost_bytes - cost_bytes, ENTRY_OVERHEAD_BYTES)
         parts = [
             structs.replace(
                 self,
                 seqs=self.seqs[a:b],
                 indexes=self.indexes[a:b],
                 ticks=self.ticks[a:b],
-                messages=_cut(self.messages, a, b),
+                messages=cut(self.messages, a, b),
                 cost_bytes=cost,
                 offset=self.offset_at(a),
             )
             for a, b, cost in (
                 (0, count, cost_bytes),
-                (count, len(self.seqs), self.cost_bytes - cost_bytes),
+                (count, len(self.seqs), rest_bytes),
             )
         ]
         return parts[0], parts[1]
 
 
-# The work of each step of unpacking a Kafka batch, and the messages that it has produced.
+# The work of each step, and the messages that it has produced.
 Unpacking = Iterator[tuple[int, OutgoingBatch | None]]
 
 
@@ -130,7 +146,7 @@ def outgoing_of(
     """Return the messages of a delivery that the consumer receives, or None if there are none.
 
     Every batch of the delivery must have its content loaded. A Kafka batch that is not sent as it
-    is stored is unpacked only as the result is iterated.
+    is stored, or a large native one, is worked on only as the result is iterated.
 
     Args:
         unpacks: the client can unpack Kafka record batches, so they are sent as stored unless
@@ -148,7 +164,11 @@ def outgoing_of(
     if isinstance(first.meta.column.body, Records) and first.content is not None:
         batch = first.content.messages.payloads[0]
         return _unpacking(delivery, batch, delivery.skip, where, stop, marks_nulls=marks_nulls)
-    return _selected(whole_of(delivery), delivery.skip, where, stop)
+    cost_bytes = sum([one.content.size_bytes for one in delivery.pieces if one.content is not None])
+    # A server has joined a large message already, in ``ChannelReader.complete``.
+    if _is_small(cost_bytes, where) or delivery.is_joined:
+        return _selected(whole_of(delivery), delivery.skip, where, stop)
+    return _in_steps(delivery, delivery.position(delivery.skip), where, stop)
 
 
 def outgoing_of_entry(
@@ -182,9 +202,53 @@ def outgoing_of_entry(
             return None
         index = 0 if is_whole else start.index
         return _unpacking(entry, entry.payloads[0], index, where, stop, marks_nulls=marks_nulls)
+    if not _is_small(entry.size_bytes + ENTRY_OVERHEAD_BYTES * entry.messages, where):
+        return _in_steps(entry, start, where, stop)
     whole = whole_of_entry(entry)
     skip = 0 if is_whole else _count_below(whole, start.seq, start.index)
     return _selected(whole, skip, where, stop)
+
+
+def _is_small(cost_bytes: int, where: Where) -> bool:
+    if cost_bytes <= SMALL_FILTERED_BYTES:
+        return len(where.properties) <= FEW_PROPERTIES
+    return cost_bytes <= SMALL_BYTES and where == ANYTHING
+
+
+def _in_steps(
+    source: Delivery[LogBatch] | Entry, start: Position, where: Where, stop: Stop
+) -> Unpacking:
+    """Yield the steps for native messages. Only the last one has a result."""
+    if isinstance(source, Entry):
+        columns = [messages_of_entry(source)]
+    else:
+        yield from zip(decoding(source), repeat(None))
+        columns = [one.content.messages for one in source.pieces if one.content is not None]
+    if where == ANYTHING:
+        whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
+    else:
+        parts, indexes, first = [], [], 0
+        for _, part, work in chain.from_iterable(map(parts_of, columns)):
+            if chosen := passing(where, part, range(len(part))):
+                parts.append(with_packed(pick(part, chosen)))
+                indexes += [first + number for number in chosen]
+            first += len(part)
+            yield work + len(where.properties) // WORK_VALUES, None
+        if not parts:
+            return
+        if isinstance(source, Entry) and source.indexes:
+            indexes = [source.indexes[number] for number in indexes]
+        messages = joined_columns(parts)
+        whole = _placed(source, messages, indexes, cost_of(messages))
+    work = values_of(whole.messages) // WORK_VALUES + whole.cost_bytes // WORK_BYTES
+    yield work, _selected(whole, _count_below(whole, start.seq, start.index), ANYTHING, stop)
+
+
+def decoding(delivery: Delivery[LogBatch]) -> Generator[int, None, None]:
+    """Yield the work of each step that a server takes before ``whole_of``. Raises: Corrupt."""
+    for piece in delivery.pieces:
+        if piece.content is not None and not piece.content.is_ready:
+            yield from piece.content.decode()
 
 
 def _unpacking(
@@ -201,7 +265,7 @@ def _unpacking(
     for number in unpacker.parts_from(first_index):
         work, part = unpack_part(source, unpacker, number, marks_nulls=marks_nulls)
         skip = bisect_left(part.indexes or (0,), first_index)
-        yield work, _selected(part, skip, where, stop)
+        yield work + len(where.properties) // WORK_VALUES, _selected(part, skip, where, stop)
         if _end(part, stop) < part.count:
             return
 
@@ -227,22 +291,35 @@ def unpack_part(
     )
 
 
-def whole_of_entry(entry: Entry) -> OutgoingBatch:
-    """Return all messages of a native entry, at the positions that they had in the log [C50]."""
-    messages = Messages(
+def messages_of_entry(entry: Entry) -> Messages:
+    """Return the columns of a native entry."""
+    return Messages(
         payloads=entry.payloads, keys=entry.keys, properties=entry.properties, types=entry.types
     )
-    indexes = entry.indexes or range(len(messages))
-    count, is_plain = len(messages), entry.kind == PLAIN
+
+
+def whole_of_entry(entry: Entry) -> OutgoingBatch:
+    """Return all messages of a native entry, at the positions that they had in the log [C50]."""
+    messages, count = messages_of_entry(entry), len(entry.payloads)
+    cost_bytes = entry.size_bytes + ENTRY_OVERHEAD_BYTES * count
+    return _placed(entry, messages, entry.indexes or range(count), cost_bytes)
+
+
+def _placed(
+    source: Delivery[LogBatch] | Entry, messages: Messages, indexes: Sequence[int], cost_bytes: int
+) -> OutgoingBatch:
+    """Give positions to the native messages that have these indexes in their source."""
+    count = len(indexes)
+    is_plain = source.kind == PLAIN if isinstance(source, Entry) else not source.is_txn
     return OutgoingBatch(
-        seqs=_shifted(indexes, entry.seq) if is_plain else [entry.seq] * count,
+        seqs=_shifted(indexes, source.seq) if is_plain else [source.seq] * count,
         indexes=indexes if indexes[-1] and not is_plain else (),
-        ticks=_shifted(indexes, entry.tick) if is_plain else [entry.tick] * count,
+        ticks=_shifted(indexes, source.tick) if is_plain else [source.tick] * count,
         messages=messages,
-        cost_bytes=cost_of(messages),
-        low=entry.low,
-        term=entry.term,
-        offset=entry.offset + indexes[0],
+        cost_bytes=cost_bytes,
+        low=source.low,
+        term=source.term,
+        offset=source.offset + indexes[0] if source.offset >= 0 else -1,
     )
 
 
@@ -261,12 +338,12 @@ def _selected(whole: OutgoingBatch, skip: int, where: Where, stop: Stop) -> Outg
     if where == ANYTHING and begin == 0 and end == count:
         return whole
     messages = whole.messages
-    chosen = [index for index in range(begin, end) if passes(where, messages, index)]
+    chosen = passing(where, messages, range(begin, end))
     if len(chosen) == count:
         return whole
     if not chosen:
         return None
-    picked = _pick(messages, chosen)
+    picked = pick(messages, chosen)
     return structs.replace(
         whole,
         seqs=[whole.seqs[index] for index in chosen],
@@ -319,7 +396,7 @@ def _costs(messages: Messages) -> Iterator[int]:
     if messages.keys:
         costs = map(add, costs, map(len, messages.keys))
     if messages.properties:
-        costs = map(add, costs, map(size_of_pairs, messages.properties))
+        costs = map(add, costs, sizes_of_pairs(messages.properties))
     return costs
 
 
@@ -333,24 +410,12 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
             term=delivery.term, offset=delivery.offset,
         )  # fmt: skip
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
-    if len(contents) == 1 and not delivery.is_joined:
-        messages, cost_bytes = contents[0].messages, contents[0].size_bytes
-    else:
-        messages = joined_columns([content.messages for content in contents])
-        if delivery.is_joined:
-            messages = structs.replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
+    messages = joined_columns([content.messages for content in contents])
+    cost_bytes = sum([content.size_bytes for content in contents])
+    if delivery.is_joined:
+        messages = structs.replace(cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
-    count = len(messages)
-    return OutgoingBatch(
-        seqs=[delivery.seq] * count,
-        indexes=range(count) if count > 1 else (),
-        ticks=[delivery.tick] * count,
-        messages=messages,
-        cost_bytes=cost_bytes,
-        low=delivery.low,
-        term=delivery.term,
-        offset=delivery.offset,
-    )
+    return _placed(delivery, messages, range(len(messages)), cost_bytes)
 
 
 def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
@@ -360,56 +425,12 @@ def _end(outgoing: OutgoingBatch, stop: Stop) -> int:
         case EndForm.POSITION if outgoing.seqs[-1] >= stop.value:
             return _count_below(outgoing, stop.value, stop.index)
         case EndForm.TICK if outgoing.ticks[-1] >= stop.value:
-            return sum(tick < stop.value for tick in outgoing.ticks)
+            return bisect_left(outgoing.ticks, stop.value)
     return count
 
 
 def _count_below(outgoing: OutgoingBatch, seq: int, index: int) -> int:
-    indexes = outgoing.indexes or [0] * len(outgoing.seqs)
-    return sum(place < (seq, index) for place in zip(outgoing.seqs, indexes, strict=True))
-
-
-def passes(where: Where, messages: Messages, index: int) -> bool:
-    """Return whether the message at ``index`` passes the filter."""
-    return matches(
-        where,
-        type_=messages.types[index] if messages.types else "",
-        key=messages.keys[index] if messages.keys else b"",
-        properties=messages.properties[index] if messages.properties else (),
-    )
-
-
-def _cut(messages: Messages, begin: int, end: int) -> Messages:
-    return Messages(
-        payloads=messages.payloads[begin:end],
-        keys=messages.keys[begin:end],
-        properties=messages.properties[begin:end],
-        types=messages.types[begin:end],
-    )
-
-
-def _pick(messages: Messages, chosen: Sequence[int]) -> Messages:
-    return Messages(
-        payloads=[messages.payloads[index] for index in chosen],
-        keys=[messages.keys[index] for index in chosen] if messages.keys else (),
-        properties=[messages.properties[index] for index in chosen] if messages.properties else (),
-        types=[messages.types[index] for index in chosen] if messages.types else (),
-    )
-
-
-def joined_columns(parts: Sequence[Messages]) -> Messages:
-    """Return the messages of all parts, in order."""
-    keys: list[bytes] = []
-    properties: list[Properties] = []
-    types: list[str] = []
-    for part in parts:
-        count = len(part)
-        keys.extend(part.keys or [b""] * count)
-        properties.extend(part.properties or [()] * count)
-        types.extend(part.types or [""] * count)
-    return Messages(
-        payloads=[payload for part in parts for payload in part.payloads],
-        keys=keys if any(keys) else (),
-        properties=properties if any(properties) else (),
-        types=types if any(types) else (),
-    )
+    low, high = bisect_left(outgoing.seqs, seq), bisect_right(outgoing.seqs, seq)
+    if outgoing.indexes:
+        return bisect_left(outgoing.indexes, index, low, high)
+    return high if index > 0 else low

@@ -17,7 +17,7 @@ from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.lineage import Batches, Lineage
-from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
+from woodpecker.streaming.node.read.log_batch import LogBatch, memory_of_headers, pieces_of
 from woodpecker.streaming.node.read.sharing import SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
@@ -253,7 +253,7 @@ class Runs:
                 before = len(pieces)
                 pieces.extend(pieces_of(batch, self._log.name))
                 end = batch.end_seq
-                size += batch.payload_bytes + 64 * len(batch)
+                size += batch.payload_bytes + 64 * len(batch) + memory_of_headers(batch)
                 size += PIECE_OVERHEAD_BYTES * (len(pieces) - before)
         except BaseException:
             await reader.aclose()

@@ -26,7 +26,8 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, decode_index
+from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_index, decoding_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
@@ -272,7 +273,9 @@ class Slices:
             self.read_bytes[stream.vcid] += info.raw_bytes
             stream.read_bytes += info.size_bytes
             size_bytes = info.raw_bytes
-            size_bytes += MESSAGE_OVERHEAD_BYTES * sum(2 + len(one.payloads) for one in entries)
+            size_bytes += MESSAGE_OVERHEAD_BYTES * sum(
+                2 + len(one.payloads) + len(one.properties) for one in entries
+            )
             stream.block, stream.entries = info, entries
             by_bytes, stream.decoded_bytes = size_bytes - stream.decoded_bytes, size_bytes
             self._account(by_bytes)
@@ -289,7 +292,7 @@ class Slices:
         of = slices[number]
         start = of.index_bytes + info.at
         data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
-        entries = decode_block(data, info, where=self._store.where(of))
+        entries = await WorkBudget().run(decoding_block(data, info, self._store.where(of)))
         if info.raw_bytes >= LARGE_BYTES:
             # A large entry ends its block. Slow readers hold its payloads longer than the block.
             entries[-1].payloads = self._large_payloads.adopt((of, info.at), entries[-1].payloads)

@@ -146,7 +146,9 @@ class Tail:
             sizes = [len(payload) + PACKED_SLOT_BYTES for payload in batches.payloads]
             self._buffer.extend(metas, batches.payloads, sizes, next_offsets, batches.columns)
         else:
-            sizes = [batch.size_bytes + SLOT_BYTES for batch in batches.unpacked]
+            sizes = [
+                batch.size_bytes + batch.extra_bytes + SLOT_BYTES for batch in batches.unpacked
+            ]
             self._buffer.extend(metas, batches.unpacked, sizes, next_offsets)
         self._budget.grew(sum(sizes))
 

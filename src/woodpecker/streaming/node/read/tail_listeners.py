@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from typing import Protocol
+from weakref import WeakValueDictionary
 
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
@@ -34,6 +36,11 @@ class TailListeners:
         self.by_vcid: dict[int, dict[int, TailListener]] = {}
         self.watchers: dict[int, dict[int, Callable[[], None]]] = {}
         self._joined = 0
+        self._work: WeakValueDictionary[int, WorkBudget] = WeakValueDictionary()
+
+    def work_of(self, vcid: int) -> WorkBudget:
+        """Return the budget that a channel's consumers share, because one batch wakes them all."""
+        return self._work.setdefault(vcid, WorkBudget())
 
     def watch(self, vcid: int, on_change: Callable[[], None]) -> Callable[[], None]:
         """Register a watcher, and return a function that unregisters it."""

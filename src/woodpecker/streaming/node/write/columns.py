@@ -2,17 +2,88 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from sys import getsizeof
 
+from msgspec import Struct
+
+from woodpecker.codec.columns import encode_ahead
+from woodpecker.core.batcher import EntryHeaders
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
+from woodpecker.streaming.codec.message_columns import (
+    joined_columns,
+    parts_of,
+    values_of,
+    with_packed,
+    with_unpacked,
+)
 from woodpecker.streaming.core.queues.dead_letters import allowance
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, OBJECT_BYTES, size_of
 from woodpecker.streaming.settings import StreamSettings
 
 MAX_PROPERTIES = 4096  # of one message
+FEW_VALUES = 200  # a batch up to this size is prepared at once
 _RESERVED = KEY_HEADER[:1]
+
+
+class Prepared(Struct, gc=False):
+    """A batch whose single messages need not be looked at again.
+
+    Attributes:
+        cost_bytes: its size, with the overhead of its entries.
+        problem: why it is invalid, in which case the other attributes may be incomplete.
+        type: the type that all messages share, or "".
+        extra_bytes: the memory that it takes beyond its cost.
+    """
+
+    messages: Messages
+    cost_bytes: int
+    problem: Refusal | None
+    type: str = ""
+    headers: Sequence[EntryHeaders] | None = None
+    extra_bytes: int = 0
+
+
+def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
+    """Prepare a batch at once, or return None if it needs ``preparing``."""
+    has_columns = messages.keys or messages.properties or messages.types
+    if has_columns and values_of(messages) > FEW_VALUES:
+        return None
+    cost = size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages.payloads)
+    if (problem := problem_of(messages, settings)) or not has_columns:
+        return Prepared(messages, cost, problem)
+    type_ = batch_type(messages)
+    headers = headers_of(messages, type_)
+    return Prepared(with_packed(messages), cost, None, type_, headers, _extra_bytes(messages))
+
+
+def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, None, Prepared]:
+    """Prepare a batch of any size, and yield the work of each step."""
+    count = len(messages)
+    cost, extra_bytes = ENTRY_OVERHEAD_BYTES * count, 0
+    if count > settings.batch_max_messages or _uneven_column(messages, count):
+        return Prepared(messages, cost, problem_of(messages, settings))
+    type_, parts, has_headers = batch_type(messages), [], False
+    headers: list[EntryHeaders] = [()] * count
+    for first, part, work in parts_of(messages):
+        plain = with_unpacked(part)
+        cost, extra_bytes = cost + size_of(plain), extra_bytes + _extra_bytes(plain)
+        if problem := problem_of(plain, settings):
+            return Prepared(messages, cost, problem)
+        if own := headers_of(plain, type_):
+            headers[first], has_headers = encode_ahead(own), True
+        parts.append(with_packed(part))
+        yield work
+    whole = joined_columns(parts)
+    return Prepared(whole, cost, None, type_, headers if has_headers else None, extra_bytes)
+
+
+def _extra_bytes(messages: Messages) -> int:
+    objects = len(messages.keys) + len(messages.properties)
+    return OBJECT_BYTES * objects + sum(map(getsizeof, messages.types))
 
 
 def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
@@ -26,10 +97,16 @@ def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
     return _problem_of_columns(messages, count, settings) if has_columns else None
 
 
-def _problem_of_columns(messages: Messages, count: int, settings: StreamSettings) -> Refusal | None:
+def _uneven_column(messages: Messages, count: int) -> Refusal | None:
     for column in (messages.keys, messages.properties, messages.types):
         if column and len(column) != count:
             return _invalid(f"a column of {len(column)} for {count} messages")
+    return None
+
+
+def _problem_of_columns(messages: Messages, count: int, settings: StreamSettings) -> Refusal | None:
+    if uneven := _uneven_column(messages, count):
+        return uneven
     longest = max(map(len, messages.types), default=0)
     if longest > TYPE_MAX_CHARS:
         return _invalid(f"a type of {longest} characters; the limit is {TYPE_MAX_CHARS}")

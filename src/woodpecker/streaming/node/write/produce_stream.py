@@ -6,9 +6,12 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
+from msgspec import structs
+
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action
@@ -38,10 +41,14 @@ from woodpecker.streaming.core.write.producer_names import channel_of, in_channe
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
-from woodpecker.streaming.node.read.outgoing_batches import cost_of
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Rejected, moved
 from woodpecker.streaming.node.served_stream import ServedStream
-from woodpecker.streaming.node.write.columns import batch_type, headers_of, missing_key, problem_of
+from woodpecker.streaming.node.write.columns import (
+    Prepared,
+    missing_key,
+    prepare,
+    preparing,
+)
 from woodpecker.streaming.ports import Stream
 
 # The limit for one stream's unanswered requests, and separately for its unsent responses.
@@ -61,9 +68,9 @@ class _Session:
 class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     """Serves one Produce stream, which carries any number of one client's producers to a pchannel.
 
-    Frames are handled one at a time. Each batch is validated, sequenced and queued for the writer
+    Frames are handled one at a time. Each batch is judged, sequenced and queued for the writer
     without an await in between [C5]. All waiting happens before that: while too many bytes of the
-    stream are unanswered, no further frame is handled.
+    stream are unanswered, no further frame is handled, and a large batch is prepared in steps.
     """
 
     def __init__(
@@ -74,6 +81,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
+        self._work = WorkBudget()
         self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
 
@@ -139,20 +147,33 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             or self._channel_authorizer.problem(Action.WRITE, leader.sequencer.fold, frame.vcid)
         ):
             return False
-        cost, now = cost_of(frame.messages), leader.sequencer.read_clock()
-        if not leader.has_room(cost, now):
+        prepared, now = prepare(frame.messages, leader.settings), leader.sequencer.read_clock()
+        if prepared is None or not leader.has_room(prepared.cost_bytes, now):
             return False
-        self._batch(frame, cost, now, None)
+        self._batch(frame, prepared, now, None)
         return True
 
     async def _batch_after_waits(self, batch: frames.Batch) -> None:
-        leader, authorizer, cost = self._leader, self._channel_authorizer, cost_of(batch.messages)
+        leader, authorizer = self._leader, self._channel_authorizer
+        prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
         fold = leader.sequencer.fold
         if authorizer.is_undecided(Action.WRITE, fold, batch.vcid):
             await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
-        await leader.wait_for_room(cost)
+        await leader.wait_for_room(prepared.cost_bytes)
         denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
-        self._batch(batch, cost, leader.sequencer.read_clock(), denied)
+        self._batch(batch, prepared, leader.sequencer.read_clock(), denied)
+
+    async def _prepare(self, messages: frames.Messages) -> Prepared:
+        leader, steps = self._leader, preparing(messages, self._leader.settings)
+        while (prepared := self._work.attempt(steps)) is None:
+            # The client's signs of life wait behind this batch.
+            if opened := leader.sequencer.fold.open:
+                own = {(one.producer, one.epoch) for one in self._sessions.values()}
+                for txn, found in opened.items():
+                    if (found.producer, found.epoch) in own:
+                        leader.timers.touch(txn)
+            await self._work.spend(0)
+        return prepared
 
     def _close_if_answered(self) -> None:
         if self._is_closing and not self._unanswered_bytes:
@@ -223,27 +244,30 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     # --- batches ---
 
     def _batch(
-        self, batch: frames.Batch, cost: int, now: ClockReading, denied: Refusal | None
+        self, batch: frames.Batch, prepared: Prepared, now: ClockReading, denied: Refusal | None
     ) -> None:
-        """Validate, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
-        leader, messages, count = self._leader, batch.messages, len(batch.messages.payloads)
+        """Judge, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
+        leader, cost, count = self._leader, prepared.cost_bytes, len(batch.messages.payloads)
         size = cost - ENTRY_OVERHEAD_BYTES * count
         session = self._sessions.get(batch.session)
-        malformed = problem_of(messages, leader.settings)
+        malformed = prepared.problem
         if session is None or denied or leader.refusal or batch.sequence < 0 or batch.ephemeral:
             if problem := self._problem(batch, size, denied, malformed):
                 self._refuse(batch.session, batch.sequence, problem, cost)
             else:
-                self._ephemeral(batch, size, cost)
+                self._ephemeral(structs.replace(batch, messages=prepared.messages), size, cost)
             return
         sequencer, vcid = leader.sequencer, batch.vcid
         fold, tick = sequencer.fold, sequencer.tick_at(now)
         if vcid in fold.policies and fold.policies[vcid].compact:
             malformed = malformed or missing_key(batch, leader.settings)
-        asked, pressure = _asked(batch, session, count, size), leader.pressure_on(vcid)
+        asked, pressure = (
+            _asked(batch, session, count, size, prepared.type),
+            leader.pressure_on(vcid),
+        )
         judged = judge(fold, asked, tick=tick, pressure=pressure, settings=leader.settings)
         if type(judged) is Admit and malformed is None:
-            self._write(batch, judged, cost, now)
+            self._write(batch, judged, prepared, now)
         elif isinstance(judged, Repeat):
             # A duplicate gets its first result even if it is malformed now [C4].
             leader.counts.repeat()
@@ -273,7 +297,9 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             return Refusal(kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on")
         return leader.refusal
 
-    def _write(self, batch: frames.Batch, admit: Admit, cost: int, now: ClockReading) -> None:
+    def _write(
+        self, batch: frames.Batch, admit: Admit, prepared: Prepared, now: ClockReading
+    ) -> None:
         leader, data = self._leader, admit.data
         sequencer, size = leader.sequencer, data.size_bytes
 
@@ -281,10 +307,9 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             leader.counts.ack(1, size, (sequencer.settled_us - now.monotonic_us) / 1000)
             return ack
 
-        answer = self._reply(batch.session, batch.sequence, cost, say)
+        answer = self._reply(batch.session, batch.sequence, prepared.cost_bytes, say)
         try:
-            headers = headers_of(batch.messages, data.type)
-            meta = sequencer.write(admit, batch.messages, headers, now, answer)
+            meta = sequencer.write(admit, prepared, now, answer)
             leader.context.quotas.wrote(leader.name, sequencer.fold, batch.vcid, size)
         except WoodpeckerError as error:
             refusal = _refusal_of(error, leader)
@@ -424,7 +449,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             self._leader.timers.touch(txn)
 
 
-def _asked(batch: frames.Batch, session: _Session, count: int, size: int) -> Asked:
+def _asked(batch: frames.Batch, session: _Session, count: int, size: int, type_: str) -> Asked:
     messages = batch.messages
     return Asked(
         producer=session.producer,
@@ -441,7 +466,7 @@ def _asked(batch: frames.Batch, session: _Session, count: int, size: int) -> Ask
         join=batch.join,
         keep_alive_ms=batch.keep_alive_ms,
         grant_tick=batch.grant_tick,
-        type=batch_type(messages) if messages.types else "",
+        type=type_,
     )
 
 

@@ -1,0 +1,181 @@
+"""How a server holds native messages in memory, and divides the work on them into steps.
+
+As Python objects, a property takes about 150 bytes, and a transaction may have millions. They are
+therefore kept packed, and only those of one step exist as objects.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import accumulate, chain, repeat
+from operator import add, mul
+from typing import overload
+
+import msgspec
+
+from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.frames import Messages
+
+PAIR_OVERHEAD_BYTES = 16  # what limits and credit count for a property, beyond its own bytes
+_PACKED_PAIR_BYTES = 5  # what it takes when it is packed
+# Steps are measured in values. A property is one, and a message is several.
+STEP_VALUES, MESSAGE_VALUES = 8_000, 4
+STEP_MESSAGES = STEP_VALUES // MESSAGE_VALUES
+WORK_VALUES = 8  # this many are one unit of a ``WorkBudget``
+
+_pack = msgspec.msgpack.Encoder().encode
+_unpack = msgspec.msgpack.Decoder(Properties).decode
+
+
+class PackedProperties(Sequence[Properties]):
+    """The properties of some messages.
+
+    Attributes:
+        rows: those of each message in msgpack, as the archive stores them.
+        counts: the number of properties in each row.
+    """
+
+    __slots__ = ("counts", "rows")
+
+    def __init__(self, rows: list[bytes], counts: list[int]) -> None:
+        self.rows, self.counts = rows, counts
+
+    def add_rows(self, rows: list[bytes]) -> None:
+        """Add stored rows. An array's length is in its first byte, or in the next two or four."""
+        self.rows += rows
+        self.counts += [
+            row[0] & 15 if row[0] < 0xDC else int.from_bytes(row[1 : 3 if row[0] == 0xDC else 5])
+            for row in rows
+        ]
+
+    def sizes(self) -> Iterator[int]:
+        """Return the credit that each row uses. It is a few bytes too high for a long row."""
+        unpacked = map(mul, self.counts, repeat(PAIR_OVERHEAD_BYTES - _PACKED_PAIR_BYTES))
+        return map(add, map(add, map(len, self.rows), unpacked), repeat(-1))
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def __iter__(self) -> Iterator[Properties]:
+        return map(_unpack, self.rows)
+
+    @overload
+    def __getitem__(self, at: int) -> Properties: ...
+    @overload
+    def __getitem__(self, at: slice) -> PackedProperties: ...
+    def __getitem__(self, at: int | slice) -> Properties | PackedProperties:
+        if isinstance(at, slice):
+            return PackedProperties(self.rows[at], self.counts[at])
+        pairs: Properties = _unpack(self.rows[at])
+        return pairs
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and list(self) == list(other)
+
+    def __hash__(self) -> int:
+        return hash(tuple(self))
+
+    def __repr__(self) -> str:
+        return repr(list(self))
+
+
+def packed(column: Sequence[Properties]) -> PackedProperties:
+    """Pack the properties of some messages, unless they are packed already."""
+    if type(column) is PackedProperties:
+        return column
+    return PackedProperties([*map(_pack, column)], [*map(len, column)])
+
+
+def pair_counts(messages: Messages) -> Sequence[int]:
+    """Return the number of each message's properties, or nothing if that column is empty."""
+    column = messages.properties
+    return column.counts if type(column) is PackedProperties else [*map(len, column)]
+
+
+def values_of(messages: Messages) -> int:
+    """Return how much work it is to look at all the messages."""
+    values = MESSAGE_VALUES * len(messages.payloads)
+    return values + sum(pair_counts(messages)) if messages.properties else values
+
+
+def steps_of(count: int, pairs: Sequence[int]) -> Iterator[tuple[int, int, int]]:
+    """Divide messages with so many properties into steps. Yield the begin, end and work of each."""
+    begin = 0
+    while begin < count:
+        taken = min(STEP_MESSAGES, count - begin)
+        values = MESSAGE_VALUES * taken
+        if pairs:
+            totals = [*accumulate(map(add, pairs[begin : begin + taken], repeat(MESSAGE_VALUES)))]
+            taken = max(1, bisect_right(totals, STEP_VALUES))
+            values = totals[taken - 1]
+        # Rounding up makes one full step use up a turn.
+        yield begin, begin + taken, 1 + (values + values // taken) // WORK_VALUES
+        begin += taken
+
+
+def parts_of(messages: Messages) -> Iterator[tuple[int, Messages, int]]:
+    """Yield the first index, the messages and the work of each step."""
+    for begin, end, work in steps_of(len(messages), pair_counts(messages)):
+        yield begin, cut(messages, begin, end), work
+
+
+def cut(messages: Messages, begin: int, end: int) -> Messages:
+    """Return the messages in a range. All of them keep their columns, which may be shared."""
+    if end - begin == len(messages.payloads):
+        return messages
+    return Messages(
+        payloads=messages.payloads[begin:end],
+        keys=messages.keys[begin:end],
+        properties=messages.properties[begin:end],
+        types=messages.types[begin:end],
+    )
+
+
+def pick(messages: Messages, chosen: Sequence[int]) -> Messages:
+    """Return the messages with these ascending indexes."""
+    if chosen and chosen[-1] - chosen[0] + 1 == len(chosen):
+        return cut(messages, chosen[0], chosen[-1] + 1)
+    column = messages.properties
+    return Messages(
+        payloads=[messages.payloads[index] for index in chosen],
+        keys=[messages.keys[index] for index in chosen] if messages.keys else (),
+        properties=[column[index] for index in chosen] if column else (),
+        types=[messages.types[index] for index in chosen] if messages.types else (),
+    )
+
+
+def with_packed(messages: Messages) -> Messages:
+    """Return the same messages with their properties packed."""
+    if not messages.properties:
+        return messages
+    return msgspec.structs.replace(messages, properties=packed(messages.properties))
+
+
+def with_unpacked(messages: Messages) -> Messages:
+    """Return the same messages with their properties as objects."""
+    return msgspec.structs.replace(messages, properties=[*messages.properties])
+
+
+def joined_columns(parts: Sequence[Messages]) -> Messages:
+    """Return the messages of all parts, in order. A column that all of them lack stays empty."""
+    if len(parts) == 1:
+        return parts[0]
+    keys: list[bytes] = []
+    types: list[str] = []
+    properties = PackedProperties([], [])
+    if any(part.keys for part in parts):
+        keys += chain.from_iterable(part.keys or [b""] * len(part) for part in parts)
+    if any(part.types for part in parts):
+        types += chain.from_iterable(part.types or [""] * len(part) for part in parts)
+    if any(part.properties for part in parts):
+        for part in parts:
+            own = packed(part.properties or [()] * len(part))
+            properties.rows += own.rows
+            properties.counts += own.counts
+    return Messages(
+        payloads=[*chain.from_iterable(part.payloads for part in parts)],
+        keys=keys or (),
+        properties=properties or (),
+        types=types or (),
+    )
