@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from xdist.scheduler import LoadFileScheduling, LoadGroupScheduling
+from xdist.scheduler import LoadFileScheduling
 
 WORKERS_PER_CLUSTER = 3
 
@@ -17,17 +17,6 @@ class FromBothEnds(LoadFileScheduling):
         super()._assign_work_unit(node)
 
 
-class PartialTogether(LoadGroupScheduling):
-    """Gives all of ``partial`` to one worker, because each of its tests runs several clusters.
-
-    The marker ``xdist_group`` cannot do this, because it has no effect with pytest 9.2 and xdist 3.8.
-    """
-
-    def _split_scope(self, nodeid):
-        return "partial" if nodeid.startswith("tests/faults/partial/") else nodeid
-
-
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config, log):
-    kind = {"loadfile": FromBothEnds, "loadgroup": PartialTogether}.get(config.option.dist)
-    return kind and kind(config, log)
+    return FromBothEnds(config, log) if config.option.dist == "loadfile" else None

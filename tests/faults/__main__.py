@@ -10,6 +10,11 @@ from woodpecker.testing.internal.rig.command import main
 # Importing a module registers its scenarios.
 MODULES = [
     "woodpecker.testing.internal.faults.service_runs",
+    "tests.faults.partial.scenarios",
+    "tests.faults.scaling",
+    "tests.faults.upgrades.members",
+    "tests.faults.upgrades.roles",
+    "tests.faults.upgrades.spares",
 ]
 
 

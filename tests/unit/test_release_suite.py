@@ -94,18 +94,6 @@ def test_renaming_a_failed_test_does_not_hide_its_failure(project):
     assert "no longer has this name: test_it.py::test_it[c]" in project.record.read_text()
 
 
-def test_one_worker_runs_all_cases_of_partly_broken_members(project):
-    (project.root / "test_it.py").unlink()
-    (folder := project.root / "tests/faults/partial").mkdir(parents=True)
-    names_worker = SUITE.replace("write(name)", "write(os.environ['PYTEST_XDIST_WORKER'])")
-    (folder / "test_it.py").write_text(names_worker)
-    project.commit()
-    code, workers = project.run(
-        "-p", "xdist.plugin", "-p", "tests.scheduling", "-n2", "--dist=loadgroup"
-    )
-    assert (code, workers) == (0, workers[:3] * 3) and workers
-
-
 def test_a_part_of_the_suite_or_uncommitted_code_is_refused(project):
     assert project.run("-k", "a") == (pytest.ExitCode.USAGE_ERROR, "")
     (project.root / "test_it.py").write_text("def test_nothing(): pass")

@@ -1,34 +1,34 @@
-"""Runs the cases of this folder without judging their pauses: one in CI, and all before a release."""
+"""Runs this folder's scenarios without judging their pauses: one in CI, and all before a release."""
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
-from tests.faults.partial.cases import CASES
-from tests.faults.partial.runner import run_cases
+from tests.faults.kit import play
+from tests.faults.partial.scenarios import BEARABLE, LINKS, LONG_ENOUGH_S, OUTAGES, TROUBLES
 from tests.seeds import in_ci
 
-from woodpecker.testing.servers.network import why_not
+pytestmark = pytest.mark.timeout(1200)
 
-pytestmark = pytest.mark.timeout(3000)
-
-
-@pytest.fixture(scope="module")
-def outcomes(request, minio, tmp_path_factory):
-    """The failures and the timeline of every selected case. ``release.py`` gives them to one worker."""
-    if reason := why_not():
-        pytest.skip(reason)
-    selected = [item for item in request.session.items if item.path == request.path]
-    cases = [item.callspec.params["case"] for item in selected]
-    directory = tmp_path_factory.mktemp("partial")
-    return {
-        result.name: (result.failures, (directory / result.name / "timeline.log").read_text())
-        for result in asyncio.run(run_cases(cases, minio, directory))
-    }
+SHORT = "sick-member --short"
+ONE_MEMBER = ["flapping", *(f"sick-member --trouble {one}" for one in TROUBLES)]
+LINES = [
+    SHORT,
+    *ONE_MEMBER,
+    *(f"{line} --coordinator" for line in ONE_MEMBER),
+    *(f"broken-links --links {one}" for one in LINKS),
+    *(f"lost-bucket --trouble {one}" for one in OUTAGES),
+    *(f"poor-bucket --trouble {one}" for one in BEARABLE),
+    *("upgrade-on-slow-bucket", "upgrade-on-slow-bucket --release e1953cc0"),
+    *("bad-disk", "clock-jump", "jitter", "flood", "busy-machine"),
+]
 
 
-@pytest.mark.parametrize("case", in_ci(["short"], CASES))
-def test_only_a_broken_member_steps_aside_and_nothing_is_lost(case, outcomes):
-    failures, timeline = outcomes[case]
-    assert not failures, timeline
+@pytest.mark.parametrize("line", in_ci([SHORT], LINES))
+def test_only_a_broken_member_steps_aside_and_nothing_is_lost(line, tmp_path):
+    assert play(line, tmp_path).is_good
+
+
+@pytest.mark.slow
+def test_a_release_whose_broken_member_keeps_its_log_fails(tmp_path):
+    report = play(f"{SHORT} --patience {LONG_ENOUGH_S} --release e1953cc0", tmp_path, code=1)
+    assert any("the others serve all logs" in one.text for one in report.violations), report

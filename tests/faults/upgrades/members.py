@@ -1,0 +1,144 @@
+"""Upgrades a released cluster member by member. ``--release`` chooses where it begins."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+
+from tests.faults.surroundings import NEWEST, RELEASES, UNHURRIED, begin_with, unnamed, upgrade
+from tests.processes import COMMAND
+
+from woodpecker.bench.distant.distance import Distance
+from woodpecker.bench.distant.proxy import delayed
+from woodpecker.bench.servers import started
+from woodpecker.streaming.core.features import CUTS, LEVEL
+from woodpecker.testing.internal.rig.cluster import Cluster
+from woodpecker.testing.internal.rig.command import scenario
+from woodpecker.testing.internal.rig.plan import HEAVY
+from woodpecker.testing.internal.rig.run import TIED
+from woodpecker.testing.servers.process import ServerProcess, free_port
+
+# Each client keeps one handle, which must survive all the restarts.
+PLAN = {"reopen_s": 0, "rate": 3.0, "pace_s": 1.0}
+MANY_LOGS = 8  # three members have a budget of six
+# This outlasts the wait for a split, and a new coordinator's wait before it spaces blocks.
+WATCH_S = 80
+
+
+async def released_cluster(run, release, distance=None, **options):
+    """Return three members that are yet to start, on a directory or on a bucket at a distance."""
+    begin_with(run, release)
+    store, metadata = f"file://{run.directory}/store", f"file://{run.directory}/metadata"
+    if distance:
+        place = await run.stack.enter_async_context(started("localbucket", run.directory))
+        store = (await run.stack.enter_async_context(delayed(place.storage, distance))).url
+    settings = None if run.is_heavy else UNHURRIED
+    cluster = Cluster(run, store, metadata=metadata, settings=settings, **options)
+    for number in (1, 2, 3):
+        cluster.add(host=replace(TIED, address=f"127.0.0.{number}"))
+    return cluster
+
+
+async def roll(run, members):
+    for member in members:
+        async with run.fault("member upgraded"):
+            await upgrade(member)
+
+
+async def ask(cluster, *words):
+    """Return a command's result, without the warnings that may follow it."""
+    return json.JSONDecoder().raw_decode(await cluster.command("--output", "json", *words))[0]
+
+
+@scenario()
+async def rolling_upgrade(run):
+    """Upgrade every member and the store, and take backups on the way."""
+    from tests.faults.upgrades.backups import Backup
+
+    cluster = await released_cluster(run, NEWEST)
+    assert run.release in RELEASES, f"choose a release among {', '.join(RELEASES)}"
+    (first, *others), level = map(unnamed, cluster.members), RELEASES[run.release]
+    load = await (await cluster.start()).load(**PLAN | (HEAVY if run.is_heavy else {}))
+    await roll(run, [first])
+    mixed = Backup(run, cluster, load, "mixed-backup")
+    caveat = await mixed.take_amid_writes()
+    assert ("not one moment" in caveat) == (level < CUTS), caveat
+    if level < LEVEL:
+        assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
+    await roll(run, others)
+    if level < LEVEL:
+        standby = await start_released_standby(run, cluster)
+        assert "coordinator on standby" in await cluster.command("cluster", "upgrade", code=3)
+        await standby.kill()
+    assert await cluster.command("cluster", "upgrade") == f"the store is at feature level {LEVEL}\n"
+    await load.progress()
+    upgraded = Backup(run, cluster, load, "upgraded-backup")
+    assert "not one moment" not in await cluster.command("backup", upgraded.path)
+    await load.progress()
+    # Finishing starts new readers, which must get nothing that the old ones have acknowledged.
+    await load.stop()
+    await load.finish()
+    await cluster.kill()
+    await mixed.check()
+    await upgraded.check()
+
+
+async def start_released_standby(run, cluster):
+    listen, http = (f"{TIED.address}:{free_port()}" for _ in range(2))
+    where = ["--store", cluster.store, "--metadata", cluster.metadata]
+    argv = [*COMMAND, "coordinator", "serve", *where, "--listen", listen, "--http", http]
+    options = {"data_dir": run.directory / "standby", "env": run.env, "host": TIED}
+    standby = ServerProcess(argv, ready_url=f"http://{http}/readyz", **options)
+    run.stack.push_async_callback(standby.kill)
+    standby.spawn()
+    await standby.wait_ready(run.patience_s)
+    return standby
+
+
+@scenario()
+async def upgrade_uneven(run):
+    """Upgrade a skewed cluster with many logs. None is slowed, or split before the level rises."""
+    run.patience_s, flags = 3 * WATCH_S, ("--pchannels", str(MANY_LOGS))
+    # It is the last release below feature level 8.
+    cluster = await released_cluster(run, "e1953cc0", Distance(put_ms=120), flags=flags)
+    await cluster.start(mode="object")
+    load, ending = await cluster.load(**PLAN | {"rate": 1.0, "pace_s": 3.0}), asyncio.Event()
+
+    async def has_split():
+        state = await ask(cluster, "cluster", "status")
+        assert not state["bill"]["interval_ms"], "blocks are spaced"
+        return any(one["pchannel"] == "p5000" for one in state["pchannels"])
+
+    async def is_reported():
+        return "partition off log" in await cluster.command("status")
+
+    async with load.connect() as client, asyncio.TaskGroup() as senders:
+        wide = await client.create_channel("wide", partitions=MANY_LOGS)
+        # The logs of a mode have their own bound, so these may be split.
+        skewed = await client.create_channel("skewed", partitions=9, mode="object")
+        for partition in map(wide.partition, range(MANY_LOGS)):
+            senders.create_task(keep_busy(partition, 0, 0, ending))
+        for partition in map(skewed.partition, range(9)):
+            if partition.pchannel == skewed.partition(0).pchannel:
+                senders.create_task(keep_busy(partition, 60_000, 0.5, ending))
+        for member in cluster.members:
+            del member.argv[-len(flags) :]
+        await roll(run, cluster.members)
+        for _ in range(WATCH_S // 20):
+            await asyncio.sleep(20)
+            assert not await has_split()
+        await cluster.command("cluster", "upgrade")
+        await run.until(has_split, "the busy log is split", poll_s=10)
+        await run.until(is_reported, "status reports the split", poll_s=2)
+        ending.set()
+
+
+async def keep_busy(partition, size_bytes, pause_s, ending):
+    count = 0
+    async with partition.producer() as producer:
+        while not ending.is_set():
+            await producer.send((b"%d" % count).ljust(size_bytes))
+            count += 1
+            await asyncio.sleep(pause_s)
+    assert [int(one.payload) async for one in partition.consume(end="tail")] == list(range(count))

@@ -1,0 +1,18 @@
+"""Runs this folder's scenarios: the upgrade from the newest release in CI, and all before a release."""
+
+from __future__ import annotations
+
+import pytest
+from tests.faults.kit import play
+from tests.faults.surroundings import RELEASES
+from tests.seeds import in_ci
+
+pytestmark = pytest.mark.timeout(900)
+
+ROLLING = [f"rolling-upgrade --release {release}" for release in RELEASES]
+OTHERS = ["upgrade-with-spares", "upgrade-uneven", "upgrade-roles", "roles-to-members"]
+
+
+@pytest.mark.parametrize("line", in_ci(ROLLING[-1:], ROLLING + OTHERS))
+def test_an_upgrade_loses_nothing(line, tmp_path):
+    assert play(line, tmp_path).is_good
