@@ -6,7 +6,6 @@ import subprocess
 import sys
 
 import pytest
-from tests.faults.power.scenarios import SCENARIOS, splits
 from tests.processes import clean_env
 from tests.seeds import ROOT
 
@@ -26,12 +25,12 @@ RELEASE_ONLY = {
     "test_a_node_that_takes_blocks_behind_its_fence_is_found",
     "test_a_planted_bug_is_found",
     "test_a_writer_that_goes_on_after_the_fence_is_found",
-    "test_further_controls_hold",
     "test_the_examples_of_an_earlier_manual",
     "test_the_rules_hold_in_large_worlds",
 }
 # These are among the longest, and CI has a cheaper test with the same kind of fault or client.
 TOO_COSTLY = {
+    "test_a_cluster_on_nfs_loses_nothing_and_its_backup_is_whole",
     "test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares",
     "test_an_uneven_cluster_with_many_logs_is_left_alone_until_its_level_is_raised",
     "test_everything_is_lost_once",
@@ -58,7 +57,9 @@ def functions(tests):
 def test_only_further_cases_of_the_guards_wait_for_a_release():
     in_ci = collected("fast", "integration", "deep", "kill")
     missing = functions(collected("slow")) - functions(in_ci)
+    # Each test of NFS boots a guest, so CI has only one.
+    assert any(test.startswith("tests/faults/nfs/") for test in in_ci)
+    missing = {name for name in missing if not name.startswith("tests/faults/nfs/")}
     assert {name.rpartition("::")[2] for name in missing} == RELEASE_ONLY | TOO_COSTLY
-    # The power cuts during a split take five minutes. CI kills members at the same steps.
-    for scenario in set(SCENARIOS) - {splits}:
-        assert any(f"[{scenario.__name__}-ext4-" in test for test in in_ci), scenario
+    for subject in ("log", "server", "quorum"):
+        assert any(f"test_cuts_lose_nothing[{subject}-ext4-" in test for test in in_ci), subject

@@ -15,6 +15,11 @@ MODULES = [
     "tests.faults.upgrades.members",
     "tests.faults.upgrades.roles",
     "tests.faults.upgrades.spares",
+    "tests.faults.splits",
+    "tests.faults.power.scenarios",
+    "tests.faults.power.failing_disks",
+    "tests.faults.power.controls",
+    "tests.faults.nfs.scenarios",
 ]
 
 

@@ -12,9 +12,9 @@ from unittest.mock import patch
 
 import pytest
 from tests.combinations.growth.load import PACE_S, PARTITIONS, PAYMENTS, SETTINGS, Load, until
-from tests.combinations.growth.steps import STEPS, after_each_step
 from tests.combinations.stateful.cluster import without_threads_and_sockets
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
+from tests.faults.split_steps import STEPS, after_each_step
 from tests.seeds import drawn
 from tests.unit.backup.kit import back_up
 from tests.unit.streaming import split_kit

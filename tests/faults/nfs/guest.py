@@ -1,4 +1,9 @@
-"""Runs a command in User-Mode Linux, a kernel that is an ordinary process of the host."""
+"""Runs a command in User-Mode Linux, a kernel that is an ordinary process of the host.
+
+``.ci/get-nfs-guest`` unpacks the kernel and the NFS programs into ``TOOLS``. It needs gcc and Debian
+12 on x86-64. With ``NFS_RELEASE=e1953cc0``, the guest uses the source of that release, whose faults
+the tests must find.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,8 @@ from tests.faults.nfs.network import LONG_CACHES, Share, entries, wait_until
 
 import woodpecker as wp
 
+pytestmark = pytest.mark.slow
+
 
 def two_machines(*options, version="4.1"):
     share = Share()
@@ -49,7 +51,6 @@ def count_segments(log):
     return len(log.describe().segments)
 
 
-@pytest.mark.slow
 def test_a_follower_does_not_wait_for_the_cache_to_expire():
     producer, consumer = two_machines(LONG_CACHES)
     writer = producer.connect().create_log("orders").open_writer()
@@ -68,7 +69,6 @@ def stand_by(log):
     return log.open_writer(standby=True)
 
 
-@pytest.mark.slow
 def test_a_standby_leaves_a_healthy_writer_alone():
     active, spare = two_machines(LONG_CACHES)
     writer = active.connect().create_log("orders").open_writer()
@@ -91,7 +91,6 @@ def repeat(call, stop):
             call()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", ["3", "4.1"])
 def test_each_change_of_a_record_is_seen_at_once(version):
     options = ["lookupcache=positive"] if version == "3" else []
@@ -110,7 +109,6 @@ def test_each_change_of_a_record_is_seen_at_once(version):
     reading.result()
 
 
-@pytest.mark.slow
 def test_nfs_3_refuses_changes_unless_it_is_mounted_as_the_error_says():
     share = Share()
     safe, unsafe = share.machine("lookupcache=positive", version="3"), share.machine(version="3")
@@ -122,7 +120,6 @@ def test_nfs_3_refuses_changes_unless_it_is_mounted_as_the_error_says():
     assert safe.succeed("read", "orders").split() == ["one", "two"]
 
 
-@pytest.mark.slow
 def test_a_log_is_verified_while_another_machine_seals_and_trims_it():
     producer, other = two_machines("lookupcache=positive")
     log = producer.connect().create_log("orders", segment_max_blocks=5)

@@ -43,7 +43,8 @@ class Duellist:
             raise
 
 
-@pytest.mark.parametrize("version", ["4.1", pytest.param("3", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["4.1", "3"])
 def test_two_writers_take_a_log_from_each_other(version):
     share = Share()
     options = ["lookupcache=positive"] if version == "3" else []

@@ -7,13 +7,13 @@ import os
 import subprocess
 import sys
 
-import pytest
-from tests.faults.power import channel_load, kafka_load, log_load
 from tests.faults.power.disk import ForeignMount
-from tests.faults.power.history import Lost
-from tests.faults.power.scenarios import Topics
+from tests.faults.power.log_load import Logs
+from tests.faults.power.machine import on_a_machine
+from tests.faults.power.scenarios import load_on
 
 import woodpecker as wp
+from woodpecker.testing.internal.rig.run import Failed
 
 OLD, NEW = b"o" * (1 << 20), b"n" * (1 << 20)
 # Other files stay synced, or the server would find them damaged before any message is missed.
@@ -26,7 +26,7 @@ main()
 """
 
 
-def _overwrite_and_cut(machine, disk):
+async def _overwrite_and_cut(machine, disk):
     """Return what is left of a direct overwrite that was not synced."""
     path = disk.path / f"overwritten-{machine.cuts}"
     with path.open("wb", buffering=0) as file:
@@ -41,75 +41,73 @@ def _overwrite_and_cut(machine, disk):
             os.pwrite(fd, memoryview(aligned)[offset : offset + (1 << 15)], offset)
         os.close(fd)
     (unsynced := disk.path / "unsynced").write_bytes(NEW)
-    machine.cut()
+    await machine.cut()
     assert not unsynced.exists() or NEW[:1] not in unsynced.read_bytes(), "an unsynced file is left"
     return path.read_bytes()
 
 
-def unsynced_writes(machine, _cuts):
-    """An unsynced file vanishes, and an unsynced overwrite is torn, undone or kept by the drive."""
+@on_a_machine(has_cluster=False)
+async def unsynced_writes(run, machine):
+    """Control: an unsynced file vanishes, and an unsynced overwrite is torn, undone or kept."""
     disk = machine.add_disk()
-    assert set(_overwrite_and_cut(machine, disk)) == set(b"on"), "the overwrite was not torn"
-    assert _overwrite_and_cut(machine, disk) == OLD, "the overwrite was not undone"
-    assert _overwrite_and_cut(machine, disk) == NEW, "the drive has lost what it was to keep"
+    assert set(await _overwrite_and_cut(machine, disk)) == set(b"on"), "the overwrite was not torn"
+    assert await _overwrite_and_cut(machine, disk) == OLD, "the overwrite was not undone"
+    assert await _overwrite_and_cut(machine, disk) == NEW, "the drive has lost what it was to keep"
 
 
-def log_without_syncs(machine, _cuts):
-    """The check finds a lost entry in a log whose ``fdatasync`` does nothing."""
+@on_a_machine(has_cluster=False)
+async def log_without_syncs(run, machine):
+    """Control: a power cut loses an entry of a log that does not sync its segments."""
     machine.always_lose("lost")
     disk = machine.add_disk()
     # Every other sync flushes the drive too, so a single cut may happen to lose nothing.
     for attempt in range(20):
         store = disk.path / f"store-{attempt}"
-        machine.history.path.write_text("")
-        with wp.blocking.connect(store) as client:
-            client.create_log("first")
-        machine.start_load(log_load, store, "syncs=no")
-        machine.wait_for_progress(["cursor"])
-        machine.cut(flushes=3)
+        async with wp.connect(store) as client:
+            await client.create_log("first")
+        logs = Logs(run, machine, store, syncs="no")
+        await logs.start(["cursor"])
+        await machine.cut(flushes=3)
         try:
-            log_load.check(machine.history, store)
-        except (Lost, wp.Corrupt) as error:
-            print(f"the check says: {error}")
-            if str(error).startswith("lost entries"):
+            await logs.check()
+        except (Failed, wp.Corrupt) as error:
+            run.say(f"  the check says: {error}")
+            if "lost entries" in str(error):
                 return
-    raise AssertionError("a log without syncs has lost no entry")
+    raise Failed("control", "a log without syncs has lost no entry")
 
 
-def server_without_syncs(machine, _cuts):
-    """The checks of Kafka's and of native clients each find a loss if a server does not sync."""
+@on_a_machine(has_cluster=False)
+async def server_without_syncs(run, machine):
+    """Control: a power cut loses Kafka's and native messages if a server does not sync."""
     machine.always_lose("lost")
-    # With the default settings, no checkpoint gets ahead of the log within these seconds.
-    machine.settings.clear()
-    disk = machine.add_disk()
-    for load in (kafka_load, channel_load):
-        is_found = any(_finds_a_loss(machine, disk, load) for _ in range(10))
-        assert is_found, f"{load.__name__} has found no loss"
+    disk, careless = machine.add_disk(), (sys.executable, "-c", WITHOUT_SYNCS)
+    unharmed = {("kafka in", "acks=1 in", "transactions in"), ("native",)}
+    for attempt in range(20):
+        # With the default settings, no checkpoint gets ahead of the log within these seconds.
+        server = machine.server(disk.path / f"store-{attempt}", program=careless, settings={})
+        load = await load_on(run, await server.start()).start()
+        await run.sleep(0, 1)
+        await machine.cut(flushes=1)
+        await server.start()
+        for one in await load.violations():
+            run.say(f"  the check says: {one}")
+            if one.rule == "loss":
+                unharmed = {clients for clients in unharmed if not one.text.startswith(clients)}
+        run.loads.remove(load)
+        await server.kill()
+        if not unharmed:
+            return
+    raise Failed("control", f"these clients have lost nothing: {unharmed}")
 
 
-def _finds_a_loss(machine, disk, load):
-    store = disk.path / f"store-{machine.cuts}"
-    machine.history.path.write_text("")
-    careless = (sys.executable, "-c", WITHOUT_SYNCS, "up", "--store", store, "--port", 7300)
-    machine.wait_until_ready(machine.start(*careless))
-    Topics(machine)
-    machine.start_load(load)
-    machine.wait_for_progress(load.PROGRESS)
-    machine.cut(flushes=1)
-    machine.wait_until_ready(machine.start_server(store))
-    try:
-        load.check(machine.history)
-    except Lost as error:
-        print(f"the check says: {error}")
-        return True
-    finally:
-        machine.kill()
-    return False
+@on_a_machine(has_cluster=False)
+async def foreign_mounts(run, machine):
+    """Control: a disk refuses to shut down any other file system."""
+    import pytest
 
-
-def foreign_mounts(machine, _cuts):
-    """A disk refuses to shut down any other file system. Both others here are the test's own."""
-    disk, other, memory = machine.add_disk(), machine.add_disk(), machine.directory / "memory"
+    # Both of the others are the run's own.
+    disk, other, memory = machine.add_disk(), machine.add_disk(), run.directory / "memory"
     memory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", memory], check=True)
     for path in (other.path, memory):
@@ -117,8 +115,6 @@ def foreign_mounts(machine, _cuts):
         with pytest.raises(ForeignMount, match=str(path)):
             disk.shut_down(fd)
         os.close(fd)
+        run.struck("refused shutdowns")
         (path / "still writable").touch()
     subprocess.run(["umount", memory], check=True)
-
-
-SCENARIOS = (unsynced_writes, log_without_syncs, server_without_syncs, foreign_mounts)

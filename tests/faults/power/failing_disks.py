@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+from urllib.error import HTTPError
 
-import pytest
-from tests.faults.power.disk import wait_for
-from tests.faults.power.machine import page
-from tests.processes import COMMAND
+from tests.faults.power.machine import SETTINGS, on_a_machine
+from tests.faults.power.scenarios import host
+from tests.processes import COMMAND, running
 
 import woodpecker as wp
+from woodpecker.app.streaming import connect
+from woodpecker.host.direct_http import open_directly
 from woodpecker.metadata.sqlite import SqliteMetadata
 from woodpecker.runtime.runtime import SystemRuntime
-
-HTTP = ("--http", "127.0.0.1:7400")
-
-
-def unreadable_metadata(machine, _cuts):
-    """A sound database on a failing disk is not reported as damaged."""
-    asyncio.run(_unreadable_metadata(machine, machine.add_disk()))
+from woodpecker.testing.internal.rig.cluster import Cluster
 
 
-async def _unreadable_metadata(machine, disk):
+@on_a_machine(has_cluster=False)
+async def unreadable_metadata(run, machine):
+    """Fail the disk of a sound database, which must not be reported as damaged."""
+    import pytest
+
+    disk = machine.add_disk()
     # A client would retry each of these calls for half a minute.
     path = disk.path / "metadata.sqlite"
     store, other, late = (SqliteMetadata(path, SystemRuntime(), busy_ms=200) for _ in range(3))
@@ -33,70 +34,85 @@ async def _unreadable_metadata(machine, disk):
         with pytest.raises(wp.Unavailable, match=r"(Input/output|I/O) error.*check the disk"):
             await call
     await asyncio.gather(*(one.close() for one in (store, other, late)))
-    machine.cut()
+    await machine.cut()
     store = SqliteMetadata(path, SystemRuntime())
     assert [record.value for record in await store.list("meta/")] == [b"first", b"second"]
     await store.close()
 
 
-def _fail_under_a_server(machine, disk, store, *flags, is_idle=False):
-    machine.settings |= {"beat_ms": 200, "session_ttl_ms": 2_000}
-    machine.wait_until_ready(machine.start_server(store, *HTTP, *flags))
-    with (
-        wp.blocking.streaming.connect("127.0.0.1:7300") as client,
-        client.create_channel("orders").producer() as producer,
-    ):
-        producer.send(b"paid")
-    assert page("/readyz") == (200, "ready\n")
-    disk.fail()
-    if not is_idle:
-        machine.start(*COMMAND, "--store", store, "produce", "orders", "-m", "x")
-    wait_for(lambda: page("/readyz")[0] == 503, "the server to say that it is not ready")
-    reason = page("/readyz")[1]
-    assert any(text in reason for text in ("Input/output error", "I/O error")), reason
+async def _why_not_ready(run, member):
+    def reason():
+        try:
+            with open_directly(member.ready_url, timeout_s=run.patience_s):
+                return ""
+        except HTTPError as error:
+            return error.read().decode() if error.code == 503 else ""
+
+    await run.until(reason, "the server says that it is not ready")
     # A restart would not help, so the liveness probe must not ask for one.
-    assert page("/healthz")[0] == 200
+    assert await member.page("healthz")
+    return reason()
 
 
-def dead_store(machine, _cuts):
-    """A single server is not ready while the disk of its store fails, even if nobody writes."""
+async def _fail_under_a_server(run, machine, disk, store, *flags, is_idle=False):
+    settings = SETTINGS | {"beat_ms": 200, "session_ttl_ms": 2_000}
+    cluster = await machine.server(store, flags=flags, settings=settings).start()
+    (server,) = cluster.members
+    async with connect(server.address, timeout_s=run.patience_s) as client:
+        channel = await client.create_channel("orders")
+        async with channel.producer() as producer:
+            await producer.send(b"paid")
+    assert await server.page("readyz") == "ready\n"
+    disk.fail()
+    run.struck("disk failed")
+    if not is_idle:
+        argv = [*COMMAND, "--store", store, "produce", "orders", "-m", "x"]
+        run.stack.enter_context(running(argv))
+    reason = await _why_not_ready(run, server)
+    assert any(text in reason for text in ("Input/output error", "I/O error")), reason
+
+
+@on_a_machine(has_cluster=False)
+async def dead_store(run, machine):
+    """Fail the disk of an idle server's store. The server must say that it is not ready."""
     disk = machine.add_disk()
-    _fail_under_a_server(machine, disk, disk.path / "store", is_idle=True)
+    await _fail_under_a_server(run, machine, disk, disk.path / "store", is_idle=True)
 
 
-def dead_buffer(machine, _cuts):
-    """The same holds if the store still works, but the disk of ``--buffer`` fails a write."""
+@on_a_machine(has_cluster=False)
+async def dead_buffer(run, machine):
+    """Fail the disk of a server's buffer. After a write, it must say that it is not ready."""
     disk = machine.add_disk()
     buffer = f"file://{disk.path}/buffer"
-    _fail_under_a_server(machine, disk, machine.directory / "store", "--buffer", buffer)
+    await _fail_under_a_server(run, machine, disk, run.directory / "store", "--buffer", buffer)
 
 
-def dead_journal(machine, _cuts):
-    """A member keeps serving without its journal, as docs/reference/failures.md says."""
-    disk, store = machine.add_disk(), machine.directory / "store"
-    places = (disk.path, machine.directory / "second", machine.directory / "third")
-    for number, place in enumerate(places, 1):
-        flags = ("--dir", place / "member", "--advertise", f"127.0.0.{number}")
-        machine.wait_until_ready(machine.start_server(store, *flags, *HTTP * (number == 1)))
-    machine.command(store, "log", "create", "events", "--mode", "quorum")
+@on_a_machine(has_cluster=False)
+async def dead_journal(run, machine):
+    """Fail the disk of a journal. Its member must say so, and keep serving."""
+    disk, cluster = machine.add_disk(), Cluster(run)
+    member = cluster.add(journal=disk.path / "member")
+    for number in (2, 3):
+        cluster.add(host=host(number))
+    await cluster.start()
+    await cluster.command("log", "create", "events", "--mode", "quorum")
     disk.fail()
-    machine.command(store, "append", "events", "-e", "one")
-    wait_for(lambda: page("/readyz")[0] == 503, "the member to say that it is not ready")
-    assert f"the journal in {disk.path}/member has failed" in page("/readyz")[1]
-    assert page("/healthz")[0] == 200
-    assert machine.command(store, "read", "events") == "one\n"
+    run.struck("disk failed")
+    await cluster.command("append", "events", "-e", "one")
+    assert f"the journal in {disk.path}/member has failed" in await _why_not_ready(run, member)
+    assert await cluster.command("read", "events") == "one\n"
 
 
-def silent_predecessor(machine, _cuts):
-    """After a reboot, a member on a loopback address says why it does not start at once."""
+@on_a_machine(has_cluster=False)
+async def silent_predecessor(run, machine):
+    """Reboot a member on a loopback address. It must say why it does not start at once."""
     disk = machine.add_disk()
-    flags = (disk.path / "store", "--dir", disk.path / "member", "--advertise", "127.0.0.1")
-    machine.wait_until_ready(machine.start_server(*flags))
-    machine.cut()
-    member = machine.start_server(*flags)
-    machine.wait_until_ready(member)
-    assert member.output.count("to see if member-1 still runs at 127.0.0.1:7300") == 1
-    assert "to see if the journal of member-1 still runs" in member.output, member.output
-
-
-SCENARIOS = (unreadable_metadata, dead_store, dead_buffer, dead_journal, silent_predecessor)
+    member = Cluster(run, disk.path / "store").add(journal=disk.path / "member")
+    # It has to find out its former name itself.
+    del member.argv[(at := member.argv.index("--name")) : at + 2]
+    await member.start()
+    await machine.cut()
+    await member.start()
+    output = member.log_file.read_text()
+    assert output.count(f"to see if member-1 still runs at {member.address}") == 1, output
+    assert "to see if the journal of member-1 still runs" in output, output

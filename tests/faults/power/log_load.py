@@ -1,7 +1,7 @@
 """A program that uses embedded logs until it is killed, and the check of what it was promised.
 
-Run it as ``log_load HISTORY STORE [OPTION=VALUE ...]``, with the options ``buffer``, ``mode`` and
-``syncs=no``. A kind of row that ends in ``?`` notes an attempt, and the others acknowledgements.
+The rig's own clients need a server. As in their history, a kind of row that ends in ``?`` notes an
+attempt, and the others note acknowledgements.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ import random
 import sys
 import zlib
 
-from tests.faults.power.history import History, expect_between, expect_none
-
 import woodpecker as wp
+from woodpecker.testing.internal.rig.history import History
+from woodpecker.testing.internal.rig.run import Failed
+from woodpecker.testing.servers.process import ServerProcess
 
 PROGRESS = ("entry", "cursor", "trim", "deleted log")
 # Each log has its options and the size of its largest entry. All of them start new segments often.
@@ -25,6 +26,35 @@ LOGS = {
     "large": ({"segment_max_bytes": 5 << 20}, 500_000),
 }
 KEPT_ENTRIES = 20
+
+
+class Logs(ServerProcess):
+    """The process. Its options are ``buffer``, ``mode``, ``large="no"`` and ``syncs="no"``."""
+
+    def __init__(self, run, machine, store, **options):
+        directory = run.directory / f"logs-{len(machine.programs) + 1}"
+        directory.mkdir()
+        self._history = History(directory / "history")
+        self._run, self._store, self._buffer = run, str(store), options.get("buffer")
+        words = (f"{name}={value}" for name, value in options.items())
+        argv = [sys.executable, "-P", __file__, str(self._history.path), self._store, *words]
+        super().__init__(argv, ready_url="", data_dir=directory, env=run.env)
+        machine.programs.append(self)
+        run.stack.push_async_callback(self.kill)
+
+    async def start(self, kinds=PROGRESS):
+        """Wait until the history has new rows of each kind, so that no cut hits an idle load."""
+        before = {kind: len(self._history.rows(kind)) for kind in kinds}
+
+        def missing():
+            assert self.is_running, self.log_file.read_text()[-5000:]
+            return [kind for kind in kinds if len(self._history.rows(kind)) == before[kind]]
+
+        self.spawn()
+        await self._run.until_none(missing, "the embedded logs have not noted these")
+
+    async def check(self):
+        await asyncio.to_thread(check, self._history, self._store, self._buffer)
 
 
 def batch_of(count, most_bytes):
@@ -85,8 +115,13 @@ async def load(history, store, buffer=None, **options):
         tasks.create_task(create_and_delete(history, client, options))
 
 
+def expect_none(wrong, what):
+    if wrong:
+        raise Failed("loss", f"{what}: {len(wrong)}, such as {sorted(wrong)[:5]}")
+
+
 def check(history, store, buffer=None):
-    """Compare the store with the history. Raises: Lost."""
+    """Compare the store with the history. Raises: Failed."""
     with wp.blocking.connect(store, buffer=buffer, background=False) as client:
         present, kept = (
             set(client.list_logs()),
@@ -106,7 +141,8 @@ def check(history, store, buffer=None):
 def check_log(history, log):
     def expect_stored(kind, found):
         least, most = history.highest(kind, log.name), history.highest(f"{kind}?", log.name)
-        expect_between(least, found, most, f"the {kind} of {log.name}")
+        if not least <= found <= most:
+            raise Failed("loss", f"the {kind} of {log.name} is {found}, not from {least} to {most}")
 
     earliest, entries = log.earliest(), {entry.seq: entry.payload for entry in log.read()}
     promised = {row for row in history.rows("entry", log.name) if row[0] >= earliest}
@@ -121,8 +157,12 @@ def check_log(history, log):
 
 def main(history, store, *words):
     options = dict(word.split("=", 1) for word in words)
+    if options.pop("large", "") == "no":
+        del LOGS["large"]
     if options.pop("syncs", "") == "no":
-        os.fdatasync = lambda _: None
+        # Other files stay synced, or the check would find them damaged before any entry is missed.
+        sync = os.fdatasync
+        os.fdatasync = lambda fd: os.readlink(f"/proc/self/fd/{fd}").endswith(".seg") or sync(fd)
     asyncio.run(load(History(history), store, **options))
 
 

@@ -1,176 +1,160 @@
-"""Some disks and the processes that use them, whose power a scenario can cut."""
+"""The disks of a run, whose power a scenario can cut.
+
+Killing a process cannot find a missing sync, because the kernel keeps what the process wrote. These
+disks are real file systems on loop devices, on top of a simulated drive with a volatile cache. A cut
+stops the drives, which then lose, tear or keep their unflushed writes, and changes the boot id. The
+histories and logs are on another disk.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
-import random
-import signal
+import shutil
 import subprocess
 import sys
 import time
 import uuid
-from contextlib import suppress
-from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import ProxyHandler, build_opener
+from functools import wraps
 
-from tests.faults.power.disk import PATIENCE_S, Disk, switch_off, wait_for
+from tests.faults import namespaces
+from tests.faults.power.disk import Disk, switch_off
 from tests.faults.power.drive import LOSSES
-from tests.faults.power.history import History
-from tests.processes import COMMAND, clean_env, spawn
 
-ROOT = Path(__file__).parents[3]
-# Archiving, checkpoints and the freeing of space all happen within the few seconds between cuts.
-SETTINGS = {
-    "archive_interval_ms": 1_000,
-    "archive_min_age_ms": 1_000,
-    "checkpoint_age_ms": 2_000,
-    "free_interval_ms": 500,
-    "free_patience_ms": 1_000,
-    "sweep_interval_ms": 4_000,
-}
-LAST_FLUSH_S = 0.5
+from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
+from woodpecker.testing.internal.rig.command import flag, scenario
+from woodpecker.testing.servers.process import Host
+
+PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs", "btrfs": "btrfs-progs"}
+FILE_SYSTEM = flag("--file-system", "ext4", choices=list(PACKAGES))
+# Archiving, checkpoints and the reuse of files all happen within the few seconds between cuts.
+SETTINGS = BUSY | {"checkpoint_age_ms": 2_000, "sweep_interval_ms": 4_000}
+SMALL_JOURNAL = {"WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES": str(16 << 20)}
+LAST_FLUSH_S, POLL_S = 0.5, 0.02
 
 
-class Program:
-    """A process of the machine, with its children."""
+def why_not(file_system="ext4"):
+    if sys.platform != "linux" or os.geteuid() != 0:
+        return "cutting the power needs root on Linux"
+    if not all(map(os.path.exists, ("/dev/fuse", "/dev/loop-control"))):
+        return "cutting the power needs /dev/fuse and loop devices"
+    for program, package in ((f"mkfs.{file_system}", PACKAGES[file_system]), ("ip", "iproute2")):
+        if shutil.which(program) is None:
+            return f"needs {program}: apt install {package}"
+    return None
 
-    def __init__(self, argv, log, env):
-        self._log = log
-        self.process = spawn(
-            list(map(str, argv)), stdout=log, stderr=log, env=env, cwd=ROOT, start_new_session=True
-        )
 
-    @property
-    def output(self):
-        return self._log.read_text(errors="replace")
+def on_a_machine(*flags, **options):
+    """Register ``async def function(run, machine, **flags)`` as a scenario."""
 
-    def check_runs(self):
-        assert self.process.poll() is None, f"{self.process.args} has ended: {self.output[-3000:]}"
+    def register(function):
+        @scenario(FILE_SYSTEM, *flags, why_not=why_not, launcher=namespaces.launch, **options)
+        @wraps(function)
+        async def play(run, file_system, **given):
+            await function(run, Machine(run, file_system), **given)
 
-    def is_ready(self):
-        self.check_runs()
-        return "ready: " in self.output
+        return function
 
-    def kill(self):
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
+    return register
 
 
 class Machine:
-    """It must run in namespaces of its own, because it mounts disks and replaces the boot id."""
+    """A cut kills all clusters and loads of the run, and the other ``programs``."""
 
-    def __init__(self, directory, file_system, seed, outer_namespace):
-        assert os.getpid() == 1, "run it with `python -m tests.faults.power`"
-        self.directory = directory
-        self.random = random.Random(seed)
-        self.history = History(directory / "history")
-        self.settings, self.env = dict(SETTINGS), {}
-        self.disks, self.cuts = [], 0
-        self.losses = itertools.cycle(LOSSES)
-        self._loss = next(self.losses)
-        self._disk_options = file_system, outer_namespace
-        self._programs, self._numbers = [], itertools.count()
+    def __init__(self, run, file_system):
+        assert os.getpid() == 1, "it mounts disks and replaces the boot id, so it needs namespaces"
+        self._run, self._file_system = run, file_system
+        self.disks, self.programs, self.cuts = [], [], 0
+        self._losses = itertools.cycle(LOSSES)
+        self._loss = next(self._losses)
         self._change_boot_id()
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        bind = ["mount", "--bind", directory / "boot_id", "/proc/sys/kernel/random/boot_id"]
+        bind = ["mount", "--bind", run.directory / "boot_id", "/proc/sys/kernel/random/boot_id"]
         subprocess.run(bind, check=True)
+        run.env |= SMALL_JOURNAL
+        run.stack.callback(self._unmount)
 
     def _change_boot_id(self):
         """Recovery would otherwise take a cut for the crash of a process."""
-        (self.directory / "boot_id").write_text(f"{uuid.uuid4()}\n")
+        (self._run.directory / "boot_id").write_text(f"{uuid.uuid4()}\n")
+
+    def _unmount(self):
+        # After a failure, files may still be open. The mounts then end with the namespace.
+        if self._run.report.is_good:
+            for disk in self.disks:
+                disk.unmount()
 
     def always_lose(self, loss):
         """Choose what the drives lose in every cut. Call this before ``add_disk``."""
-        self._loss, self.losses = loss, itertools.repeat(loss)
+        self._loss, self._losses = loss, itertools.repeat(loss)
 
     def add_disk(self):
-        disk = Disk(self.directory / f"disk-{len(self.disks)}", *self._disk_options)
-        disk.mount(self._loss, self.random.random())
+        directory = self._run.directory / f"disk-{len(self.disks)}"
+        disk = Disk(directory, self._file_system, namespaces.outer_mounts())
+        disk.mount(self._loss, self._run.rng.random())
         self.disks.append(disk)
         return disk
 
-    def _env(self):
-        settings = ",".join(f"{name}={value}" for name, value in self.settings.items())
-        return clean_env(
-            WOODPECKER_TEST_SETTINGS=settings,
-            WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES=str(16 << 20),
-            **self.env,
-        )
+    def host(self, number):
+        """Return an address on this namespace's loopback device that does not look like one.
 
-    def start(self, *argv):
-        log = self.directory / f"{next(self._numbers):03}.log"
-        self._programs.append(Program(argv, log, self._env()))
-        return self._programs[-1]
+        After a reboot, a member at 127.0.0.1 waits up to a minute to see if it still runs elsewhere.
+        """
+        address = f"10.9.0.{number}"
+        subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
+        return Host(address=address, is_tied=True)
 
-    def start_load(self, module, *arguments):
-        return self.start(sys.executable, "-m", module.__name__, self.history.path, *arguments)
+    def server(self, store, **options):
+        """Return a cluster of one server, which has not been started."""
+        cluster = Cluster(self._run, store, **{"is_alone": True, "settings": SETTINGS} | options)
+        cluster.add()
+        return cluster
 
-    def start_server(self, store, *flags):
-        return self.start(*COMMAND, "up", "--store", store, "--port", 7300, *flags)
+    @property
+    def is_off(self):
+        return any(disk.is_off for disk in self.disks)
 
-    def wait_until_ready(self, *servers):
-        wait_for(lambda: all(server.is_ready() for server in servers), "the servers to start")
-
-    def wait_for_progress(self, kinds):
-        """Wait until the history has new rows of each kind, so that no cut hits an idle load."""
-        before = {kind: len(self.history.rows(kind)) for kind in kinds}
-
-        def has_grown(kind):
-            for program in self._programs:
-                program.check_runs()
-            return len(self.history.rows(kind)) > before[kind]
-
-        for kind in kinds:
-            wait_for(lambda kind=kind: has_grown(kind), f"the load to note {kind!r}")
-
-    def command(self, store, *words, code=0):
-        """Run a command of Woodpecker to its end, and return what it prints."""
-        argv = [*COMMAND, "--store", *map(str, (store, *words))]
-        done = subprocess.run(
-            argv, env=self._env(), capture_output=True, text=True, timeout=PATIENCE_S, check=False
-        )
-        assert done.returncode == code, (words, done.returncode, done.stdout, done.stderr)
-        return done.stdout
-
-    def kill(self):
-        while self._programs:
-            self._programs.pop().kill()
-
-    def arm(self, flushes):
-        """Have each drive lose its power just before a later flush."""
+    async def cut(self, *, flushes=0, at_once_if=None):
+        """Cut the power, at once or just before a later flush, and then boot the machine again."""
+        run = self._run
+        if not self.is_off:
+            self.check_processes()
         for disk in self.disks:
             switch_off(disk.directory, flushes)
-
-    def cut(self, *, flushes=0, unless=lambda: False):
-        """Cut the power, at once or just before a later flush, and then boot the machine again."""
-        if flushes:
-            self.arm(flushes)
-            wait_for(lambda: unless() or any(disk.is_off for disk in self.disks), "a flush")
-            # Give the other drives the time to reach their flush, so that all have something to lose.
-            deadline = time.monotonic() + LAST_FLUSH_S
-            while not all(disk.is_off for disk in self.disks) and time.monotonic() < deadline:
-                time.sleep(0.005)
-        self.arm(0)
+        await run.until(
+            lambda: self.is_off or (at_once_if and at_once_if()), "a flush", poll_s=POLL_S
+        )
+        # Give the other drives the time to reach their flush, so that all have something to lose.
+        deadline = time.monotonic() + LAST_FLUSH_S
+        while not all(disk.is_off for disk in self.disks) and time.monotonic() < deadline:
+            await asyncio.sleep(POLL_S)
+        for disk in self.disks:
+            switch_off(disk.directory)
         for disk in self.disks:
             disk.fail()
-        self.kill()
-        lost = [disk.unmount() for disk in self.disks]
+        await asyncio.gather(*(one.kill() for one in (*run.loads, *self.programs, *run.clusters)))
         self.cuts += 1
-        print(f"cut {self.cuts}: cache {self._loss}, sectors changed: {lost}", flush=True)
+        self._forget_errors()
+        run.struck("power cuts")
+        run.say(f"  cache {self._loss}, sectors changed: {[one.unmount() for one in self.disks]}")
         self._change_boot_id()
-        self._loss = next(self.losses)
+        self._loss = next(self._losses)
         for disk in self.disks:
-            disk.mount(self._loss, self.random.random())
+            disk.mount(self._loss, run.rng.random())
 
+    def check_processes(self):
+        """Fail the run if a member has crashed or a client has given up."""
+        errors = [text for cluster in self._run.clusters for text in cluster.crashes()]
+        errors += [row for load in self._run.loads for row in load.history.rows("error")]
+        self._run.check(not errors, f"nothing fails while the disks work: {errors}", "errors")
 
-def page(path):
-    """Return the status and the text of a page of the server whose ``--http`` has port 7400."""
-    try:
-        reply = build_opener(ProxyHandler({})).open(f"http://127.0.0.1:7400{path}", timeout=60)
-    except HTTPError as error:
-        reply = error
-    with reply:
-        return reply.status, reply.read().decode()
+    def _forget_errors(self):
+        """Processes outlive their disks for a moment. Of that time, only acknowledgements count."""
+        for member in (one for cluster in self._run.clusters for one in cluster.members):
+            member.deaths = 0
+            if member.log_file.exists():
+                member.log_file.rename(member.data_dir / f"before-cut-{self.cuts}.log")
+        for path in (load.history.path for load in self._run.loads):
+            # Both kinds have the same length, because the history remembers how far it has read.
+            path.write_bytes(path.read_bytes().replace(b'\t["error"', b'\t["dying"'))

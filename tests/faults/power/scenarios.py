@@ -1,229 +1,171 @@
-"""Scenarios that cut the power under a load, and compare what is left with the history."""
+"""Scenarios that cut the power, and compare what is left with what was acknowledged."""
 
 from __future__ import annotations
 
-import asyncio
 import os
-import sys
-import time
-from contextlib import contextmanager
 from functools import partial
 
-from tests.combinations.growth.steps import STEPS
-from tests.faults.power import channel_load, kafka_load, log_load, split_member, split_request
-from tests.faults.power.disk import wait_for
-from tests.processes import COMMAND
+from tests.faults.power.log_load import Logs
+from tests.faults.power.machine import on_a_machine
 
+from woodpecker.testing.internal.rig.cluster import BUSY, QUICK, Cluster
+from woodpecker.testing.internal.rig.command import flag
+from woodpecker.testing.internal.rig.load import Load
+from woodpecker.testing.internal.rig.plan import ALL
 from woodpecker.testing.servers.minio import MinioServer
+from woodpecker.testing.servers.process import Host
 
-JOURNALS = "wp://127.0.0.1:7100,127.0.0.2:7100,127.0.0.3:7100"
-
-
-class Logs:
-    """The load of ``log_load.py`` on one store."""
-
-    def __init__(self, machine, store, **options):
-        self._machine, self._store, self._options = machine, store, options
-
-    def start(self):
-        options = (f"{name}={value}" for name, value in self._options.items())
-        self._machine.start_load(log_load, self._store, *options)
-        return log_load.PROGRESS
-
-    def check(self):
-        log_load.check(self._machine.history, self._store, self._options.get("buffer"))
+CUTS = flag("--cuts", 3)
+# At a single server's pace, several members would saturate a small machine.
+CALM = QUICK | {
+    "archive_interval_ms": 4_000,
+    "checkpoint_age_ms": 5_000,
+    "sweep_interval_ms": 10_000,
+}
+GENTLE = {"rate": 1.5, "pace_s": 2.0, "open_s": 1.0}
 
 
-class Topics:
-    """The loads of Kafka's and of native clients, on a service that is running."""
-
-    def __init__(self, machine):
-        self._machine = machine
-        kafka_load.create_topics(machine.history)
-        asyncio.run(channel_load.create_channels())
-
-    def start(self):
-        self._machine.start_load(kafka_load)
-        self._machine.start_load(channel_load)
-        return kafka_load.PROGRESS + channel_load.PROGRESS
-
-    def check(self):
-        kafka_load.check(self._machine.history)
-        channel_load.check(self._machine.history)
+def calm(run):
+    return BUSY if run.is_heavy else CALM
 
 
-def _start(machine, loads):
-    machine.wait_for_progress([kind for load in loads for kind in load.start()])
+def gentle(run):
+    return {} if run.is_heavy else GENTLE
 
 
-def _cut_repeatedly(machine, cuts, loads, start_servers=list):
+def load_on(run, cluster, **options):
+    """Return a load that has not been started. Its largest messages span many sectors."""
+    options |= {"clients": (*ALL, "acks=1", "offsets", "topics"), "sizes": (10, 700, 12_000)}
+    return Load(run, cluster.brokers, cluster.addresses, logs=1, reopen_s=1.0, **options)
+
+
+def host(number):
+    return Host(address=f"127.0.0.{number}", is_tied=True)
+
+
+async def cut_repeatedly(run, machine, cuts, loads, cluster=None):
     """After every third cut, the power fails again during the recovery."""
     for number in range(cuts):
-        _start(machine, loads)
-        # Later rounds run longer, so that they also meet sealing, archiving and reused files.
-        time.sleep(machine.random.uniform(0, min(6, 2 * number)))
-        machine.cut(flushes=machine.random.randint(1, 5))
-        if number % 3 == 1:
-            servers = start_servers()
-            if not servers:
-                loads[0].start()
-            is_over = partial(_are_ready, servers) if servers else bool
-            machine.cut(flushes=machine.random.randint(1, 20), unless=is_over)
-        machine.wait_until_ready(*start_servers())
         for load in loads:
-            load.check()
+            await load.start()
+        # Later rounds run longer, so that they also meet sealing, archiving and reused files.
+        await run.sleep(0, min(6, 2 * number))
+        await run.under_way()
+        await machine.cut(flushes=run.rng.randint(1, 5))
+        if number % 3 == 1 and cluster:
+            await _cut_during_the_start(machine, cluster, run.rng.randint(1, 20))
+        elif number % 3 == 1:
+            loads[0].spawn()
+            await machine.cut(flushes=run.rng.randint(1, 20))
+        if cluster:
+            await cluster.start()
+        for load in loads:
+            await load.check()
+        run.say("  nothing is lost")
 
 
-def _are_ready(servers):
-    return all(server.is_ready() for server in servers)
+async def _cut_during_the_start(machine, cluster, flushes):
+    def are_ready():
+        return all(b"ready: " in member.log_file.read_bytes() for member in cluster.members)
+
+    for member in cluster.members:
+        member.spawn()
+    await machine.cut(flushes=flushes, at_once_if=are_ready)
 
 
-@contextmanager
-def _bucket(machine):
-    """Yield a function that makes the URLs of stores in a bucket, which never loses its power."""
-    server = MinioServer(machine.directory / "minio")
-    asyncio.run(server.start())
-    machine.env |= server.credentials
+async def _bucket(run):
+    """Return a function that makes the URLs of stores in a bucket, which never loses its power."""
+    server = MinioServer(run.directory / "minio")
+    run.stack.push_async_callback(server.kill)
+    server.spawn()
+    await server.wait_ready(run.patience_s)
     os.environ.update(server.credentials)
-    try:
-        yield partial(server.url, "bucket")
-    finally:
-        asyncio.run(server.kill())
+    return partial(server.url, "bucket")
 
 
-def file_log(machine, cuts):
-    """Embedded logs in mode ``file``, in a store whose parent directories are new too."""
-    _cut_repeatedly(machine, cuts, [Logs(machine, machine.add_disk().path / "new/store")])
+@on_a_machine(CUTS, flag("--mode", "file", choices=("file", "object")), has_cluster=False)
+async def power_log(run, machine, cuts, mode):
+    """Cut the power under embedded logs, in a store whose parent directories are new too."""
+    logs = Logs(run, machine, machine.add_disk().path / "new/store", mode=mode)
+    await cut_repeatedly(run, machine, cuts, [logs])
 
 
-def object_log(machine, cuts):
-    """Embedded logs in mode ``object``, on a directory."""
-    store = machine.add_disk().path / "new/store"
-    _cut_repeatedly(machine, cuts, [Logs(machine, store, mode="object")])
+@on_a_machine(CUTS)
+async def power_server(run, machine, cuts):
+    """Cut the power under a single server on a directory."""
+    server = await machine.server(machine.add_disk().path / "new/store").start()
+    await cut_repeatedly(run, machine, cuts, [load_on(run, server)], server)
+    await server.command("channel", "verify", "orders")
 
 
-def _single_server(machine, cuts, store, *flags, logs=()):
-    def start():
-        return [machine.start_server(store, *flags)]
-
-    machine.wait_until_ready(*start())
-    _cut_repeatedly(machine, cuts, [Topics(machine), *logs], start)
-
-
-def server(machine, cuts):
-    """``woodpecker up`` on a directory."""
-    store = machine.add_disk().path / "new/store"
-    _single_server(machine, cuts, store)
-    machine.command(store, "channel", "verify", "orders")
+@on_a_machine(CUTS)
+async def power_buffer(run, machine, cuts):
+    """Cut the power under a server and embedded logs, each with a buffer in front of a bucket."""
+    url, buffers = await _bucket(run), f"file://{machine.add_disk().path}/new"
+    server = await machine.server(url("service"), flags=("--buffer", f"{buffers}/service")).start()
+    logs = Logs(run, machine, url("logs"), buffer=f"{buffers}/logs")
+    await cut_repeatedly(run, machine, cuts, [load_on(run, server), logs], server)
 
 
-def buffer(machine, cuts):
-    """A server and embedded logs, each with ``--buffer`` in front of a bucket."""
-    with _bucket(machine) as url:
-        buffers = f"file://{machine.add_disk().path}/new"
-        logs = Logs(machine, url("logs"), buffer=f"{buffers}/logs")
-        _single_server(machine, cuts, url("service"), "--buffer", f"{buffers}/service", logs=[logs])
+@on_a_machine(CUTS)
+async def power_quorum(run, machine, cuts):
+    """Cut the power of three members in mode quorum at once."""
+    url = await _bucket(run)
+    cluster = Cluster(run, url("store"), settings=calm(run))
+    for number in (1, 2, 3):
+        cluster.add(host=machine.host(number), journal=machine.add_disk().path / "new/member")
+    await cluster.start(mode="quorum")
+    journals = ",".join(f"{one.host.address}:{one.journal_port}" for one in cluster.members)
+    # Large entries make the journals reuse their files, which takes more than one round.
+    logs = Logs(run, machine, f"wp://{journals}", large="yes" if cuts > 1 else "no")
+    await cut_repeatedly(run, machine, cuts, [load_on(run, cluster, **gentle(run)), logs], cluster)
+    assert "quorum" in await cluster.command("segment", "list", "stream.p0")
 
 
-def _start_members(machine, store, disks, program=COMMAND):
-    return [
-        machine.start(
-            *program, "up", "--store", store, "--dir", disk.path / f"new/member-{number}",
-            "--advertise", f"127.0.0.{number}", "--kafka", f"127.0.0.{number}:9092",
-        )
-        for number, disk in disks.items()
-    ]  # fmt: skip
-
-
-def quorum(machine, cuts):
-    """Three members in mode ``quorum``, whose disks all lose their power at once."""
-    with _bucket(machine) as url:
-        disks = {number: machine.add_disk() for number in (1, 2, 3)}
-        start = partial(_start_members, machine, url("store"), disks)
-        machine.wait_until_ready(*start())
-        machine.command(url("store"), "cluster", "mode", "quorum", "--yes")
-        _cut_repeatedly(machine, cuts, [Topics(machine), Logs(machine, JOURNALS)], start)
-        assert "quorum" in machine.command(url("store"), "segment", "list", "stream.p0")
-
-
-def splits(machine, _cuts):
-    """One member gets a second, and the power fails after each step of the split of its log."""
-    disk, asked = machine.add_disk(), machine.directory / "step"
-    store, program = disk.path / "store", (sys.executable, "-m", split_member.__name__)
-    start = partial(_start_members, machine, store, program=(*program, machine.directory))
-    machine.settings |= {"first_pchannels": 1, "expected_nodes": 1}
-    asked.touch()
-    machine.wait_until_ready(*start({1: disk}))
-    topics = Topics(machine)
-    machine.wait_until_ready(*start({2: disk}))
-    is_decided = False
-    for step in STEPS:
-        asked.write_text(step)
-        if is_decided:
-            # The remaining steps follow by themselves, as the members start.
-            start({1: disk, 2: disk})
-        else:
-            _start(machine, [topics])
-            machine.start(sys.executable, "-m", split_request.__name__)
-        wait_for(lambda: disk.is_off, f"the step {step!r}")
-        machine.cut()
-        is_decided = is_decided or step == "decision"
-        if not is_decided:
-            machine.wait_until_ready(*start({1: disk, 2: disk}))
-            topics.check()
-    asked.write_text("")
-    machine.wait_until_ready(*start({1: disk, 2: disk}))
-    topics.check()
-    assert "stream.p50" in machine.command(store, "log", "list")
-    _cut_repeatedly(machine, 1, [topics], partial(start, {1: disk, 2: disk}))
-
-
-def first_start(machine, cuts):
-    """The power fails while a server or a member creates its store, or right after that."""
+@on_a_machine(CUTS, has_cluster=False)
+async def power_first_start(run, machine, cuts):
+    """Cut the power while a server or a member creates its store, or right after that."""
     disk = machine.add_disk()
     for number in range(cuts):
-        store = disk.path / f"{number}/store"
-        member = ("--dir", disk.path / f"{number}/member", "--advertise", "127.0.0.1")
-        start = partial(machine.start_server, store, *member * (number % 2))
-        flushes = machine.random.randint(1, 60) if number else 10**6
-        machine.cut(flushes=flushes, unless=start().is_ready)
-        machine.wait_until_ready(start())
-        machine.command(store, "channel", "create", "orders")
-        machine.command(store, "produce", "orders", "-m", "paid")
-        assert machine.command(store, "consume", "orders") == "paid\n"
-        machine.kill()
+        home = disk.path / str(number)
+        server = machine.server(home / "store", is_alone=number % 2 == 0, journal=home / "member")
+        await _cut_during_the_start(machine, server, run.rng.randint(1, 60) if number else 10**6)
+        await server.start()
+        await server.command("channel", "create", "orders")
+        await server.command("produce", "orders", "-m", "paid")
+        assert await server.command("consume", "orders") == "paid\n"
+        await server.kill()
 
 
-def commands(machine, _cuts):
-    """The power fails as soon as a command has ended."""
+@on_a_machine(has_cluster=False)
+async def power_commands(run, machine):
+    """Cut the power as soon as a command has ended."""
     machine.always_lose("lost")
     # On a single disk, a sync of the store could save the other files by chance.
-    store, other = machine.add_disk().path / "store", machine.add_disk().path
-    backup, restored, exported = other / "new/backup", other / "restored/store", other / "export"
+    store, other = machine.server(machine.add_disk().path / "store"), machine.add_disk().path
+    restored = machine.server(other / "restored/store")
+    backup, exported = other / "new/backup", other / "export"
     text = "".join(f"{number:0400}\n" for number in range(3_000))
-    (lines := machine.directory / "lines").write_text(text)
+    (lines := run.directory / "lines").write_text(text)
 
-    def run_and_cut(*words):
-        machine.command(*words)
-        machine.cut()
+    async def run_and_cut(cluster, *words):
+        await cluster.command(*words)
+        await machine.cut()
 
-    machine.wait_until_ready(machine.start_server(store))
-    machine.command(store, "channel", "create", "orders")
-    machine.command(store, "produce", "orders", lines)
-    machine.command(store, "log", "create", "events")
-    run_and_cut(store, "append", "events", lines)
-    run_and_cut(store, "backup", backup)
-    run_and_cut(restored, "restore", backup)
-    machine.wait_until_ready(machine.start_server(restored))
-    assert machine.command(restored, "consume", "orders") == text
-    assert machine.command(restored, "read", "events") == text
-    run_and_cut(store, "export", "events", exported)
-    run_and_cut(store, "import", "copy", exported)
-    assert machine.command(store, "read", "copy") == text
-    run_and_cut(store, "user", "add", "shop", "--write", "orders")
-    assert "shop" in machine.command(store, "user", "list")
-    run_and_cut(store, "user", "remove", "shop")
-    assert "shop" not in machine.command(store, "user", "list")
-
-
-SCENARIOS = (file_log, object_log, server, buffer, quorum, splits, first_start, commands)
+    await store.start()
+    await store.command("channel", "create", "orders")
+    await store.command("produce", "orders", lines)
+    await store.command("log", "create", "events")
+    await run_and_cut(store, "append", "events", lines)
+    await run_and_cut(store, "backup", backup)
+    await run_and_cut(restored, "restore", backup)
+    await restored.start()
+    assert await restored.command("consume", "orders") == text
+    assert await restored.command("read", "events") == text
+    await run_and_cut(store, "export", "events", exported)
+    await run_and_cut(store, "import", "copy", exported)
+    assert await store.command("read", "copy") == text
+    await run_and_cut(store, "user", "add", "shop", "--write", "orders")
+    assert "shop" in await store.command("user", "list")
+    await run_and_cut(store, "user", "remove", "shop")
+    assert "shop" not in await store.command("user", "list")

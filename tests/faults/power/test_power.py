@@ -1,105 +1,79 @@
-"""Runs the scenarios of this folder: most on ext4 in CI, and the other cases before a release."""
+"""CI cuts the power under a log, a server and a quorum. The other cases run before a release."""
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
-from tests.processes import clean_env, running
-from tests.seeds import in_ci
+from tests.faults.kit import play
+from tests.faults.power.machine import PACKAGES, why_not
+from tests.seeds import first_seed, in_ci
 from tests.tiers import size
 
 from woodpecker.host.programs import require_program
 
 pytestmark = pytest.mark.timeout(1800)
 
-PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs", "btrfs": "btrfs-progs"}
+
+@pytest.fixture
+def check(tmp_path):
+    def run(line, file_system="ext4"):
+        if reason := why_not(file_system):
+            pytest.skip(reason)
+        play(f"{line} --file-system {file_system}", tmp_path, seed=first_seed())
+
+    return run
 
 
-def check(scenario, file_system="ext4", cuts=1):
-    if sys.platform != "linux" or os.geteuid() != 0:
-        pytest.skip("cutting the power needs root on Linux: run the tests as root")
-    if not all(map(os.path.exists, ("/dev/fuse", "/dev/loop-control"))):
-        pytest.skip("cutting the power needs /dev/fuse and loop devices")
-    for program, package in ((f"mkfs.{file_system}", PACKAGES[file_system]), ("ip", "iproute2")):
-        if shutil.which(program) is None:
-            pytest.skip(f"needs {program}: apt install {package}")
-    options = [f"--file-system={file_system}", f"--cuts={cuts}"]
-    argv = [sys.executable, "-m", "tests.faults.power", scenario, *options]
-    root = Path(__file__).parents[3]
-    with running(argv, cwd=root, env=clean_env(), stderr=subprocess.STDOUT, text=True) as process:
-        output, _ = process.communicate()
-    assert process.returncode == 0, output
-    print(output)
-
-
-@pytest.mark.parametrize("control", ["unsynced_writes", "log_without_syncs"])
-def test_a_cut_loses_what_was_not_synced(control):
-    check(control)
-
-
-def test_no_other_file_system_can_be_shut_down():
-    check("foreign_mounts")
-
-
-@pytest.mark.parametrize("scenario", ["file_log", "server"])
-def test_a_cut_that_tears_writes_loses_nothing(scenario):
-    check(scenario)
-
-
-@pytest.mark.parametrize(
-    "scenario", ["unreadable_metadata", "dead_store", "dead_buffer", "dead_journal"]
-)
-def test_a_failing_disk_is_reported(scenario):
-    check(scenario)
-
-
-def test_a_member_says_what_it_waits_for_after_a_reboot():
-    check("silent_predecessor")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("control", "file_system"),
-    [
-        ("unsynced_writes", "xfs"),
-        ("log_without_syncs", "xfs"),
-        # btrfs never overwrites a block, so it has no overwrite that could be torn.
-        ("log_without_syncs", "btrfs"),
-        ("server_without_syncs", "ext4"),
-    ],
-)
-def test_further_controls_hold(control, file_system):
-    check(control, file_system)
-
-
-MANY_CUTS = [
-    *(("file_log", file_system, 6) for file_system in PACKAGES),
-    *(("commands", file_system, 1) for file_system in PACKAGES),
-    ("object_log", "ext4", 3),
-    ("object_log", "xfs", 3),
-    ("server", "ext4", 4),
-    ("server", "xfs", 4),
-    ("first_start", "ext4", 4),
-    ("first_start", "xfs", 4),
-    ("buffer", "ext4", 3),
-    ("quorum", "ext4", 3),
-    ("quorum", "xfs", 2),
-    ("splits", "ext4", 1),
+CONTROLS = [
+    ("unsynced-writes", "ext4"),
+    ("log-without-syncs", "ext4"),
+    ("server-without-syncs", "ext4"),
+    ("unsynced-writes", "xfs"),
+    ("log-without-syncs", "xfs"),
+    # btrfs never overwrites a block, so it has no overwrite that could be torn.
+    ("log-without-syncs", "btrfs"),
 ]
 
 
-@pytest.mark.parametrize(
-    ("scenario", "file_system", "cuts"),
-    in_ci([one for one in MANY_CUTS if "ext4" in one and "splits" not in one], MANY_CUTS),
-)
-def test_many_cuts_lose_nothing(scenario, file_system, cuts):
+@pytest.mark.parametrize(("control", "file_system"), in_ci(CONTROLS[:2], CONTROLS))
+def test_a_cut_loses_what_was_not_synced(check, control, file_system):
+    check(control, file_system)
+
+
+def test_no_other_file_system_can_be_shut_down(check):
+    check("foreign-mounts")
+
+
+FAILURES = ["unreadable-metadata", "dead-store", "dead-buffer", "dead-journal"]
+
+
+@pytest.mark.parametrize("scenario", in_ci(FAILURES[:1], [*FAILURES, "silent-predecessor"]))
+def test_a_failure_is_explained(check, scenario):
+    check(scenario)
+
+
+IN_CI = [("log", "ext4", 6), ("server", "ext4", 4), ("quorum", "ext4", 3)]
+CASES = [
+    *IN_CI,
+    ("log", "xfs", 6),
+    ("log", "btrfs", 6),
+    ("log --mode object", "ext4", 3),
+    ("log --mode object", "xfs", 3),
+    ("server", "xfs", 4),
+    ("server --heavy", "ext4", 4),
+    ("first-start", "ext4", 4),
+    ("first-start", "xfs", 4),
+    ("buffer", "ext4", 3),
+    ("quorum", "xfs", 2),
+    ("split", "ext4", None),
+    *(("commands", file_system, None) for file_system in PACKAGES),
+]
+
+
+@pytest.mark.parametrize(("scenario", "file_system", "cuts"), in_ci(IN_CI, CASES))
+def test_cuts_lose_nothing(check, scenario, file_system, cuts):
     if scenario in ("buffer", "quorum"):
         require_program("minio")
     # A second cut is followed by another one during the recovery, which takes long on three members.
-    few = 1 if scenario == "quorum" else min(cuts, 2)
-    check(scenario, file_system, size(few, full=cuts))
+    few = 1 if (scenario, file_system) == ("quorum", "ext4") else 2
+    option = f"--cuts {size(few, full=cuts)}" if cuts else ""
+    check(f"power-{scenario} {option}", file_system)

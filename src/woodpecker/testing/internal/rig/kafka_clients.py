@@ -139,8 +139,10 @@ def transact(client: Client, log: int) -> None:
         for partition in range(plan.partitions):
             _send(client, producer, writer, partition, transaction=name)
         client.history.note("transaction offset", group, name, offset := next(offsets))
-        places = [TopicPartition(plan.topics[0], 0, offset)]
+        # A restore moves an offset back to the end of its partition, and this one is never shorter.
+        places = [TopicPartition(LEDGER, 0, offset)]
         _retried(plan, producer.send_offsets_to_transaction, places, membership)
+        client.ending.wait(plan.open_s)
 
     numbers = itertools.count()
     while not client.ending.is_set():
@@ -149,7 +151,7 @@ def transact(client: Client, log: int) -> None:
         while not _commits(client, producer, fill, next(numbers)):
             pass
         client.progress(log, began_s)
-        client.ending.wait(random.uniform(1, 3) * plan.pace_s)
+        client.ending.wait(0 if plan.open_s else random.uniform(1, 3) * plan.pace_s)
 
 
 def _got(client: Client, reader: str, life: str, message: Any) -> bool:
@@ -280,8 +282,9 @@ def end_transactions(plan: Plan) -> None:
 
 
 def committed_offset(plan: Plan, group: str) -> int:
+    topic = plan.topics[0] if group == COUNTERS else LEDGER
     with closing(_consumer(plan, group)) as consumer:
-        [found] = consumer.committed([TopicPartition(plan.topics[0], 0)], plan.patience_s)
+        [found] = consumer.committed([TopicPartition(topic, 0)], plan.patience_s)
     if found.error:
         raise KafkaException(found.error)
     return max(0, int(found.offset))

@@ -25,7 +25,6 @@ from woodpecker.testing.internal.rig import checker
 from woodpecker.testing.internal.rig.checker import Contents, Partitions, Record
 from woodpecker.testing.internal.rig.history import History, label_of
 from woodpecker.testing.internal.rig.plan import (
-    ACK_WAIT_S,
     ALL,
     DEAD_LETTERS,
     EXPIRING,
@@ -131,7 +130,7 @@ class Load:
                 )
                 if topic == JOBS:
                     async with channel.subscribe(
-                        QUEUE, shared=True, ack_wait_s=ACK_WAIT_S, **queue
+                        QUEUE, shared=True, ack_wait_s=plan.ack_wait_s, **queue
                     ):
                         pass
                 self.history.note("topic", topic, plan.partitions)

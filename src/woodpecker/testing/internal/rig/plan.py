@@ -45,6 +45,7 @@ class Plan:
         rate: the messages a second that Kafka's ``producers`` together send to each topic.
         burst: the messages that a native producer sends to a partition at once.
         pace_s: how long a native producer rests after a burst. Transactions rest twice as long.
+        open_s: Kafka's transactions stay open for this long instead of resting, unless it is 0.
         sizes: each message's size in bytes is drawn from these.
         reopen_s: how often the subscription is reopened. Groups rejoin 20 times less often. With 0,
             each keeps one handle.
@@ -52,6 +53,7 @@ class Plan:
             process of the other clients does that.
         has_bad_jobs: some jobs fail, are slow, or kill their worker. It needs ``workers``.
         is_ordered: the queue delivers the jobs of each key in order.
+        ack_wait_s: how long a worker may hold a job.
         modes: the mode of each topic that has its own.
         kafka, native: options for librdkafka and for ``connect``, such as those of TLS.
     """
@@ -65,11 +67,13 @@ class Plan:
     producers: int = 1
     burst: int = 1
     pace_s: float = 0.7
+    open_s: float = 0.0
     sizes: tuple[int, ...] = (10, 500, 1500)
     reopen_s: float = 3.0
     workers: int = 0
     has_bad_jobs: bool = False
     is_ordered: bool = False
+    ack_wait_s: float = ACK_WAIT_S
     modes: dict[str, str] = field(default_factory=dict)
     kafka: dict[str, Any] = field(default_factory=QUICK_KAFKA.copy)
     native: dict[str, Any] = field(default_factory=dict)

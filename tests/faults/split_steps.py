@@ -1,11 +1,13 @@
-"""The steps of a split after which the tests kill a member.
+"""The steps of a split after which a fault strikes.
 
-Run as a program, this is ``woodpecker`` with one more first argument, a directory. The process kills
-itself after a step if that directory has a file with the step's name, which it removes.
+Run as a program, this is ``woodpecker`` with one more first argument, the run's directory. If that
+has a file with the name of a step, the process removes it after the step. It then cuts the power of
+the run's disks, or kills itself if there are none.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import sys
@@ -74,6 +76,10 @@ async def _die_if_asked(directory, step):
         (directory / step).unlink()
     except FileNotFoundError:
         return
+    if switches := list(directory.glob("disk-*/switch")):
+        for switch in switches:
+            switch.write_text("0\n")
+        await asyncio.Event().wait()
     own = os.getpid()
     # The member's journal is a child process.
     for pid in (*Path(f"/proc/{own}/task/{own}/children").read_text().split(), own):
