@@ -84,7 +84,9 @@ def packed(column: Sequence[Properties]) -> PackedProperties:
     """Pack the properties of some messages, unless they are packed already."""
     if type(column) is PackedProperties:
         return column
-    return PackedProperties([*map(_pack, column)], [*map(len, column)])
+    # The encoder's results keep the spare room of its buffer, which their copies do not.
+    rows = [*map(bytes, map(memoryview, map(_pack, column)))]
+    return PackedProperties(rows, [*map(len, column)])
 
 
 def pair_counts(messages: Messages) -> Sequence[int]:

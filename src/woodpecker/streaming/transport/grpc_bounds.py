@@ -33,24 +33,21 @@ class Parser:
         self._message = message
         self._inner = inner_of(message.DESCRIPTOR)
 
-    def __call__(self, data: bytes | memoryview) -> Message:
+    def __call__(self, data: bytes | memoryview, *, is_counted: bool = False) -> Message:
         """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
-        if len(data) > VALUES_MAX:
+        if len(data) > VALUES_MAX and not is_counted:
             check_values(data, self._inner)
-        return self._parse(data)
+        try:
+            return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
+        except DecodeError:
+            raise _malformed() from None
 
     def in_steps(self, data: bytes | memoryview) -> Generator[int, None, Message]:
         """Do the same as a call, and yield the work of each step."""
         if len(data) > VALUES_MAX:
             # The copy cannot change between the steps.
             yield from _checking(data := bytes(data), self._inner, VALUES_MAX)
-        return self._parse(data)
-
-    def _parse(self, data: bytes | memoryview) -> Message:
-        try:
-            return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
-        except DecodeError:
-            raise _malformed() from None
+        return self(data, is_counted=True)
 
 
 def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementation

@@ -227,7 +227,7 @@ def _in_steps(
     if where == ANYTHING:
         whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
     else:
-        parts, indexes, first = [], [], 0
+        parts, indexes, first = list[Messages](), list[int](), 0
         for _, part, work in chain.from_iterable(map(parts_of, columns)):
             if chosen := passing(where, part, range(len(part))):
                 parts.append(with_packed(pick(part, chosen)))
