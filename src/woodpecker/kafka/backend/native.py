@@ -9,9 +9,9 @@ from collections.abc import Generator, Sequence
 
 from woodpecker.codec.kafka_records import Packer, Record
 from woodpecker.runtime.work_budget import at_once
-from woodpecker.streaming.codec.message_columns import pair_counts, steps_of
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.message_columns import pair_counts, steps_of
 from woodpecker.streaming.unpacking import TYPE_HEADER
 
 

@@ -21,9 +21,9 @@ from xxhash import xxh3_64_intdigest
 
 from woodpecker.codec.compression import NONE, Buffer, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.codec.message_columns import STEP_VALUES, WORK_VALUES, PackedProperties
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.message_columns import STEP_VALUES, WORK_VALUES, PackedProperties
 
 MAGIC = b"WPSL"
 FORMAT = 1

@@ -25,7 +25,12 @@ from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.core import refusals, values
+from woodpecker.streaming.core.cluster import health, put_budget
+from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.values import EndForm, StartForm
+from woodpecker.streaming.message_columns import (
     MESSAGE_VALUES,
     STEP_VALUES,
     joined_columns,
@@ -34,14 +39,9 @@ from woodpecker.streaming.codec.message_columns import (
     steps_of,
     values_of,
 )
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.message_columns import (
     packed as packed_properties,
 )
-from woodpecker.streaming.core import refusals, values
-from woodpecker.streaming.core.cluster import health, put_budget
-from woodpecker.streaming.core.queues.records import Disposition
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import groups as group_requests

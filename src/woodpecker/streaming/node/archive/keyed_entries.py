@@ -10,15 +10,15 @@ from msgspec import structs
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedBatch, KeyedRecord, read_head
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.codec.slices import KAFKA, Entry
+from woodpecker.streaming.core.values import is_tombstone
+from woodpecker.streaming.message_columns import (
     joined_columns,
     parts_of,
     pick,
     with_packed,
     with_unpacked,
 )
-from woodpecker.streaming.codec.slices import KAFKA, Entry
-from woodpecker.streaming.core.values import is_tombstone
 from woodpecker.streaming.node.read.log_batch import size_of
 from woodpecker.streaming.node.read.outgoing_batches import messages_of_entry
 

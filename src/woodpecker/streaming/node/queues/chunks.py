@@ -10,19 +10,19 @@ from operator import attrgetter
 from msgspec import Struct
 
 from woodpecker.codec.kafka_records import HELD_RECORDS, STEP_RECORDS, has_doubtful_count, read_head
-from woodpecker.streaming.codec.message_columns import (
-    STEP_VALUES,
-    cut,
-    pair_counts,
-    steps_of,
-    values_of,
-)
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.streaming.core.read.assembly import Delivery
 from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.values import ANYTHING, Where
+from woodpecker.streaming.message_columns import (
+    STEP_VALUES,
+    cut,
+    pair_counts,
+    steps_of,
+    values_of,
+)
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,

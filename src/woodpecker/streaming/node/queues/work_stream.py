@@ -12,12 +12,12 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.codec.message_columns import joined_columns
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
 from woodpecker.streaming.core.queues.rules import Blame, Loss
 from woodpecker.streaming.core.queues.spans import Range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.message_columns import joined_columns
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import STEP_RANGES, AttachedWorker

@@ -7,6 +7,6 @@ for an age, ``moving_starts.py`` first finds the position and the offset of the 
 start, or before a log without an archive is trimmed. Otherwise the archiver moves the start by
 whole slices.
 
-Large batches are decoded and filtered in steps (``streaming/codec/message_columns.py``), for which
+Large batches are decoded and filtered in steps (``streaming/message_columns.py``), for which
 the consumers of a channel take turns. The readers of a large message share it (``sharing.py``).
 """

@@ -13,16 +13,16 @@ from woodpecker.codec.kafka_records import record_count
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.message_columns import (
     PAIR_OVERHEAD_BYTES,
     PackedProperties,
     joined_columns,
     packed,
     steps_of,
 )
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
-from woodpecker.streaming.core.values import Properties
-from woodpecker.streaming.frames import Messages
 
 ENTRY_OVERHEAD_BYTES = 64  # the approximate cost of an entry beyond its own bytes
 OBJECT_BYTES = 56  # the further memory of a key, or of one message's packed properties

@@ -14,7 +14,13 @@ from operator import add
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
+from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.read.assembly import Delivery, join
+from woodpecker.streaming.core.read.filters import passing
+from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop, Where
+from woodpecker.streaming.frames import Data, Messages
+from woodpecker.streaming.message_columns import (
     WORK_VALUES,
     cut,
     joined_columns,
@@ -23,12 +29,6 @@ from woodpecker.streaming.codec.message_columns import (
     values_of,
     with_packed,
 )
-from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
-from woodpecker.streaming.core.batch_meta import Records
-from woodpecker.streaming.core.read.assembly import Delivery, join
-from woodpecker.streaming.core.read.filters import passing
-from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop, Where
-from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.node.read.log_batch import (
     ENTRY_OVERHEAD_BYTES,
     LogBatch,

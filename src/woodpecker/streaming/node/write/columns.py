@@ -10,17 +10,17 @@ from msgspec import Struct
 from woodpecker.codec.columns import encode_ahead
 from woodpecker.core.batcher import EntryHeaders
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
-from woodpecker.streaming.codec.message_columns import (
+from woodpecker.streaming.core.queues.dead_letters import allowance
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
+from woodpecker.streaming.frames import Batch, Messages
+from woodpecker.streaming.message_columns import (
     joined_columns,
     parts_of,
     values_of,
     with_packed,
     with_unpacked,
 )
-from woodpecker.streaming.core.queues.dead_letters import allowance
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
-from woodpecker.streaming.frames import Batch, Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, OBJECT_BYTES, size_of
 from woodpecker.streaming.settings import StreamSettings
 
