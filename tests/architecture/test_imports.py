@@ -51,6 +51,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.codec": {"msgspec", "xxhash"},
     "woodpecker.streaming.core": {"msgspec"},
     "woodpecker.streaming.frames": {"msgspec"},
+    "woodpecker.streaming.message_columns": {"msgspec"},
     "woodpecker.streaming.work_frames": {"msgspec"},
     "woodpecker.streaming.client.queues.worker": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
