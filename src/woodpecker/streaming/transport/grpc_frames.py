@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import MISSING
 from enum import StrEnum
 from functools import cached_property
+from io import BytesIO
 from itertools import accumulate, chain, compress, pairwise, repeat
 from operator import attrgetter, call, itemgetter
 from typing import Any
@@ -24,6 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.work_budget import TURN_WORK
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
 from woodpecker.streaming.core.cluster import health, put_budget
@@ -83,6 +85,7 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
+STEP_BYTES = 4 << 20  # a larger payload is copied into its frame in steps
 RUN_FROM_COUNT = 32
 _FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
 _COPY = itemgetter(slice(None))
@@ -123,8 +126,8 @@ def head_of(number: int, size_bytes: int) -> bytes:
     return varint(number << TAG_BITS | LENGTH_DELIMITED) + varint(size_bytes)
 
 
-def join(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> bytes:
-    """Encode a message that has ``payloads`` in its innermost message.
+def pieces_of(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> list[bytes]:
+    """Encode a message that has ``payloads`` in its innermost message, as pieces to be joined.
 
     Protobuf's own encoder copies a repeated field each time its buffer grows, which takes many
     times as long for 4 MiB.
@@ -144,7 +147,7 @@ def join(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> bytes:
         before = head_of(number, size_bytes) + others
         size_bytes += len(before) - len(others)
         parts.insert(0, before)
-    return b"".join(parts)
+    return parts
 
 
 def _named() -> dict[str, type[Any]]:
@@ -485,7 +488,7 @@ class FrameCodec:
         """Return the frame's bytes on the wire."""
         name, fill, has_messages = self._puts[type(frame)]
         if has_messages and sum(map(len, frame.messages.payloads)) >= JOINED_FROM_BYTES:
-            return self._joined(frame, _without_payloads(frame.messages))
+            return b"".join(self._pieces(frame, _without_payloads(frame.messages)))
         message: Any = self.message()
         inner = getattr(message, name)
         inner.SetInParent()
@@ -498,6 +501,8 @@ class FrameCodec:
             own = frame.messages
             if (own.properties or own.types) and values_of(own) > STEP_VALUES:
                 return self._encoding(frame)
+            if len(own.payloads) == 1 and len(own.payloads[0]) > STEP_BYTES:
+                return self._copying(frame)
         return self.encode(frame)
 
     def _encoding(self, frame: Any) -> Generator[int, None, bytes]:
@@ -506,9 +511,19 @@ class FrameCodec:
         for _, part, work in parts_of(frame.messages):
             columns.append(_without_payloads(part))
             yield work
-        return self._joined(frame, b"".join(columns))
+        return b"".join(self._pieces(frame, b"".join(columns)))
 
-    def _joined(self, frame: Any, columns: bytes) -> bytes:
+    def _copying(self, frame: Any) -> Generator[int, None, bytes]:
+        *heads, payload = self._pieces(frame, _without_payloads(frame.messages))
+        # Unlike a bytearray, this turns into bytes without another copy.
+        data = BytesIO(bytes(sum(map(len, heads)) + len(payload)))
+        data.writelines(heads)
+        for at in range(0, len(payload), STEP_BYTES):
+            data.write(memoryview(payload)[at : at + STEP_BYTES])
+            yield TURN_WORK
+        return data.getvalue()
+
+    def _pieces(self, frame: Any, columns: bytes) -> list[bytes]:
         name, fill, _ = self._puts[type(frame)]
         inner = getattr(self.message(), name)
         replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
@@ -516,7 +531,7 @@ class FrameCodec:
         inner.ClearField("messages")
         number = inner.DESCRIPTOR.fields_by_name["messages"].number
         path = ((self._numbers[name], inner.SerializeToString()), (number, columns))
-        return join(path, frame.messages.payloads)
+        return pieces_of(path, frame.messages.payloads)
 
     def reading(self, data: bytes | memoryview) -> Generator[int, None, Any]:
         """Do the same as ``read``, and yield the work of each step."""

@@ -21,3 +21,11 @@ def test_a_dense_frame_is_counted_decoded_and_encoded_in_steps(monkeypatch):
     monkeypatch.setattr(grpc_bounds, "VALUES_MAX", 100_000)
     assert len(list(codec.reading(data))) > 5
     assert at_once(codec.reading(data)) == batch
+
+
+def test_a_large_message_is_copied_into_its_frame_in_steps():
+    codec = STREAMS[StreamKind.CONSUME].down
+    messages = frames.Messages(payloads=[b"123456789" * (1 << 20)], keys=[b"k"])
+    data = frames.Data(consumer=1, seqs=[2], ticks=[3], messages=messages)
+    assert len(list(codec.encode_or_steps(data))) == 3
+    assert at_once(codec.encode_or_steps(data)) == codec.encode(data)
