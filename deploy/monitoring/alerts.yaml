@@ -64,6 +64,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot fetch the keys of the OAuth issuer"
+      - alert: WoodpeckerMemoryShort
+        expr: sum by (job, instance) (woodpecker_stream_memory_waiting_clients) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} clients of {{ $labels.instance }} wait for memory"
       - alert: WoodpeckerLogsNotServed
         expr: sum by (job) (woodpecker_stream_unassigned_pchannels) > 0
         for: 2m

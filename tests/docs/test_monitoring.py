@@ -18,6 +18,10 @@ from woodpecker.server.disk_metrics import FREE, USED
 from woodpecker.server.roles import troubles
 from woodpecker.server.roles.streaming_pages import (
     BLOCKED,
+    BUDGET,
+    BUDGET_HELD,
+    BUDGET_RECLAIMS,
+    BUDGET_WAITING,
     DOWN,
     ISSUER_UP,
     MEMBER,
@@ -40,7 +44,8 @@ def known_metrics() -> set[str]:
         *(f"woodpecker_{name}_bucket" for name in Histogram),
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
-        *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP)),
+        *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP, BUDGET)),
+        *(f"woodpecker_stream_{name}" for name in (BUDGET_HELD, BUDGET_RECLAIMS, BUDGET_WAITING)),
     }
 
 

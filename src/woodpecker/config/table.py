@@ -263,7 +263,11 @@ _STREAMING = (
         STREAM_DEFAULTS.beat_ms, 100, 200_000,
     ),
     _number(
-        "streaming.tail_bytes", "the memory that caches the newest messages for consumers",
+        "streaming.memory_bytes", "the memory of the server with its workers and journal (by default the container's limit, or else the machine's)",
+        None, 256 << 20, 1 << 50,
+    ),
+    _number(
+        "streaming.tail_bytes", "the most memory that caches the newest messages for consumers",
         STREAM_DEFAULTS.tail_bytes, 1 << 20, 1 << 40,
     ),
     Setting(

@@ -16,17 +16,20 @@ LARGEST_REUSED_BYTES = 32 << 20  # glibc accepts no more
 
 
 def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, int]:
-    """Return the options to set. There are none if memory is scarce or the user has chosen some."""
+    """Return the options to set. There are none if the user has chosen some."""
     is_chosen = "glibc.malloc." in env.get("GLIBC_TUNABLES", "") or any(
         name.startswith("MALLOC_") for name in env
     )
-    if is_chosen or available_bytes < LEAST_AVAILABLE_BYTES:
+    if is_chosen:
         return {}
+    # Otherwise each thread would keep free memory of its own.
+    one_arena = {M_ARENA_MAX: 1}
+    if available_bytes < LEAST_AVAILABLE_BYTES:
+        return one_arena
     return {
         M_MMAP_THRESHOLD: LARGEST_REUSED_BYTES,
         M_TRIM_THRESHOLD: min(KEPT_MOST_BYTES, int(available_bytes * KEPT_SHARE)),
-        # Otherwise each thread would keep free memory of its own.
-        M_ARENA_MAX: 1,
+        **one_arena,
     }
 
 

@@ -62,6 +62,7 @@ class Budget:
 
     Attributes:
         limit_bytes: None until the first loan, which sets it from the memory that is available.
+            A server sets it to a part of its own budget.
     """
 
     def __init__(self, limit_bytes: int | None = None) -> None:
@@ -76,18 +77,15 @@ class Budget:
         with self._lock:
             return sum(granted for _, granted in self._loans.values())
 
-    def fit_to(self, available: int) -> None:
-        """Set the limit for a process that may use ``available`` bytes in all."""
-        self.limit_bytes = min(WINDOWS_MOST_BYTES, int(available * WINDOWS_SHARE))
-
     def lend(self, loan: Loan, wanted_bytes: int) -> int:
         """Replace a loan, and return its new size.
 
         When the others want more than is left, it shrinks to an equal share.
         """
         if self.limit_bytes is None:
-            self.fit_to(available_bytes())
-        limit = self.limit_bytes or 0
+            self.limit_bytes = min(WINDOWS_MOST_BYTES, int(available_bytes() * WINDOWS_SHARE))
+        if (limit := self.limit_bytes) == sys.maxsize:
+            return wanted_bytes
         with self._lock:
             self._loans.pop(loan, None)
             if not wanted_bytes:
@@ -105,8 +103,11 @@ class Budget:
 
 
 WINDOWS = Budget()
+# The usual windows of readers. Only a server, which has many readers, sets a limit for them.
+READ_AHEAD = Budget(sys.maxsize)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=WINDOWS.forget)
+    os.register_at_fork(after_in_child=READ_AHEAD.forget)
 
 
 class Loan:

@@ -6,6 +6,7 @@ import asyncio
 import os
 import select
 import socket
+import sys
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -48,6 +49,23 @@ def has_hung_up(sock: socket.socket) -> bool:
     poll = select.poll()
     poll.register(descriptor, select.POLLRDHUP)
     return bool(poll.poll(0))
+
+
+def unsent_bytes(transport: asyncio.WriteTransport) -> int:
+    """Return how much the peer has yet to receive. Only Linux tells what the kernel holds of it.
+
+    The kernel takes more only once megabytes have left, so a slow peer would seem to stand still.
+    """
+    size_bytes = transport.get_write_buffer_size()
+    if sys.platform == "linux":
+        import fcntl  # noqa: PLC0415  Windows lacks it
+        import termios  # noqa: PLC0415  Windows lacks it
+
+        with suppress(OSError, ValueError):
+            descriptor = _descriptor(transport.get_extra_info("socket"))
+            queued = fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4))
+            size_bytes += int.from_bytes(queued, sys.byteorder)
+    return size_bytes
 
 
 def read_rest(sock: socket.socket, protocol: asyncio.BufferedProtocol) -> None:

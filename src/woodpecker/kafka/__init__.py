@@ -7,7 +7,7 @@ change and only waits for the store calls ``session.free_connection``, so that t
 it can share its PUT or its proof of ownership. Commits of offsets do that, and so do the requests
 that only read. Administrative changes do so if their order cannot matter (``running_changes.py``).
 If a heartbeat still has to wait behind a slow request, ``held_heartbeats.py`` keeps its member's
-session from ending. With TLS, ``tls_stream.py`` decrypts for the connection. ``memory_budget.py``
+session from ending. With TLS, ``tls_stream.py`` decrypts for the connection. ``request_shares.py``
 limits what all connections hold together.
 
 A Fetch decodes and reads only the partitions that have changed since the connection last asked. For

@@ -11,6 +11,7 @@ just starts the reads of the others, so that those run side by side.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Callable
 
 # Distances in runs of the log. Closer partitions are read together, and more distant ones
 # independently, so that a partition with a long backlog does not delay the others.
@@ -21,9 +22,14 @@ SLICE_WAIT_MS = 20.0  # after this long, a Fetch begins no further wait for a sl
 
 
 class CatchUpPace:
-    """Remembers where the lagging partitions were in one connection's last two Fetch requests."""
+    """Remembers where the lagging partitions were in one connection's last two Fetch requests.
+
+    Attributes:
+        admit: Returns whether the present Fetch has memory for a large block or message.
+    """
 
     def __init__(self) -> None:
+        self.admit: Callable[[int], bool] | None = None
         # For each log, the sorted pairs of seq and vcid.
         self._places: dict[str, list[tuple[int, int]]] = {}
         self._earlier_places: dict[str, list[tuple[int, int]]] = {}

@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import field
+from functools import partial
 from itertools import islice
 from math import inf
 from operator import attrgetter
@@ -14,11 +15,12 @@ from typing import Protocol, cast
 
 from msgspec import Struct
 
-from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest
+from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, unsent_bytes
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
-from woodpecker.kafka.memory_budget import OWN_BYTES, Held, MemoryBudget
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
+from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
+from woodpecker.kafka.response_memory import ResponseMemory
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.kafka.turns import Turns
@@ -28,6 +30,7 @@ from woodpecker.kafka.wire.frames import Request, UnknownVersion, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.node.memory import Reservation
 
 # One connection may hold this much in unanswered requests, if the budget of all has room for it. It
 # may hold more while all together stay below this plus the memory that the logs have borrowed.
@@ -96,7 +99,7 @@ class Shared:
     runtime: Runtime
     handlers_for: Callable[[KafkaConnectionState], tuple[Answer, Producing]]
     refuses_clients: Callable[[], bool] = lambda: False
-    budget: MemoryBudget = field(default_factory=MemoryBudget)
+    budget: RequestShares = field(default_factory=RequestShares)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connections: dict[KafkaConnection, None] = field(default_factory=dict)
     turns: Turns = field(default_factory=Turns)
@@ -118,7 +121,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
     """
 
     def __init__(self, shared: Shared, listener: str) -> None:
-        self.session = KafkaConnectionState(listener=listener, host="")
+        self._memory = shared.budget.memory
+        self._responses = ResponseMemory(self._memory, str)
+        self.session = KafkaConnectionState(listener=listener, host="", responses=self._responses)
+        self._responses.next.name = self.session.describe
+        self._arriving: Reservation | None = None  # for a large request that is incomplete
         self._shared = shared
         self._answer, self._producing = shared.handlers_for(self.session)
         self._reader = FrameReader(
@@ -173,6 +180,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.budget.release(self)
         self._cancel_deadline()
         self._reader.discard()
+        self._release_arriving()
+        self._release_sent()
         self.session.idle_partitions.close()
         self.session.read_turns.reader.leave()
         self.session.share_session.close(is_clean=False)
@@ -224,6 +233,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self._is_writable, self._answered_s = True, self._now_s()
+        self._release_sent()
         self._end_turn()
         if self._is_closing:
             self._flush_soon()
@@ -238,7 +248,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             return
         self._idle_ms = 0
         try:
-            self._held += self._reader.read(nbytes, self._waiting)
+            self._held += (complete_bytes := self._reader.read(nbytes, self._waiting))
         except UnknownVersion as error:
             self._refuse(error)
         except Malformed as error:
@@ -248,6 +258,48 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._cancel_deadline()
             if not self._is_in_line:
                 self._take_turn()
+            if self._reader.large_bytes or self._arriving:
+                self._follow_arriving(is_new=complete_bytes > 0)
+
+    # --- memory ---
+
+    def _follow_arriving(self, *, is_new: bool) -> None:
+        if is_new:
+            self._release_arriving()
+        if self._arriving is None and (self._reader.large_bytes or not self._is_reading):
+            self._regulate_reading()
+
+    def _may_receive(self) -> bool:
+        """Reserve memory for the rest of a large request, and return whether it may be read."""
+        if self._arriving is None:
+            on_turn = partial(asyncio.get_running_loop().call_soon, self._regulate_reading)
+            name = self.session.describe
+            self._arriving = Reservation(self._memory, name, on_turn, is_request=True)
+        if is_granted := self._arriving.ask(self._reader.large_bytes):
+            self._memory.watch(self._drop_silent, self._reader.filled_bytes)
+        return is_granted
+
+    def _release_arriving(self) -> None:
+        if self._arriving is not None:
+            self._memory.unwatch(self._drop_silent)
+            self._arriving.release()
+            self._arriving = None
+
+    def _release_sent(self) -> None:
+        """Return the memory of the responses once all have left, and watch the client until then."""
+        if self._is_writable:
+            self._memory.unwatch(self._drop_unread)
+            if self._is_lost or not any(type(one) is Call and one.frame for one in self._started):
+                self._responses.sent()
+        elif self._transport is not None:
+            self._memory.watch(self._drop_unread, partial(unsent_bytes, self._transport))
+
+    def _drop_silent(self) -> None:
+        self._hang_up(HangUp("it has stopped in the middle of a request while memory is short"))
+
+    def _drop_unread(self) -> None:
+        self._hang_up(HangUp("it does not read its responses while memory is short"))
+        self.abort()
 
     # --- starting requests ---
 
@@ -331,6 +383,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _regulate_reading(self) -> None:
         is_behind = not self._has_room() or self._is_in_line or len(self._waiting) > HELD_MAX_COUNT
+        if self._reader.large_bytes and self._transport is not None:
+            if is_behind:
+                # Others must not wait for a connection that is paused, perhaps by a quota.
+                self._release_arriving()
+            else:
+                is_behind = not self._may_receive()
         should_read = self._is_closing or not is_behind
         transport = self._transport
         if should_read != self._is_reading and transport is not None and not transport.is_closing():
@@ -401,6 +459,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if parts:
                 transport.writelines(parts)
                 self._answered_s = self._now_s()
+                if self._responses.unsent:
+                    self._release_sent()
             if self._is_closing and not started and self._is_writable:
                 self.stop_answering()
             elif self._is_counted or not self._is_reading:
@@ -447,6 +507,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._held -= sum(map(_SIZE, self._waiting))
         self._waiting.clear()
         self._reader.discard()
+        self._release_arriving()
         self._cancel_deadline()
         current = self._current
         if current is not None and (type(current) is not Call or _is_open_ended(current)):
@@ -493,6 +554,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.session.producers.watchers = []
         self.session.free_connection = lambda: None
         self.session.heartbeats.unanswered = tuple
+        self._responses.next.name = str
         for task in self.session.tasks:
             task.cancel()
         self._cancel_handler()

@@ -24,6 +24,7 @@ from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.node.memory import MemoryBudget
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,6 +113,7 @@ class RequestContext:
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
     has_stepped_aside: Callable[[], bool] = lambda: False
+    memory: MemoryBudget = field(default_factory=MemoryBudget)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)

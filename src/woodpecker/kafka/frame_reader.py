@@ -7,6 +7,7 @@ from collections import deque
 from msgspec import Struct
 
 from woodpecker.kafka.produce_calls import Envelope, KnownEnvelopes, ProduceCall, call_of
+from woodpecker.kafka.request_shares import OWN_BYTES
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.bare import is_token, read_token
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request
@@ -43,6 +44,9 @@ class FrameReader:
         shared: The receive buffer that all connections of an event loop share. Only an incomplete
             frame is copied out of it, so idle clients need no buffer of their own.
         call_bytes: What a request other than Produce counts with, beside its own size.
+
+    Attributes:
+        large_bytes: The size of the incomplete frame if that is above ``OWN_BYTES``, or else 0.
     """
 
     def __init__(
@@ -51,7 +55,7 @@ class FrameReader:
     ) -> None:  # fmt: skip
         self._session = session
         self._shared = self._buffer = shared
-        self._filled = 0
+        self._filled = self.large_bytes = 0
         self._known = KnownEnvelopes(envelopes)
         self._call_bytes = call_bytes
         self._oversized: OversizedRequest | None = None
@@ -60,9 +64,14 @@ class FrameReader:
         """Return where the next bytes go."""
         return self._buffer[self._filled :]
 
+    def filled_bytes(self) -> int:
+        """Return how much of the incomplete frame has arrived."""
+        return self._filled
+
     def discard(self) -> None:
         """Drop an incomplete frame, because the connection takes no more requests."""
         self._buffer, self._filled, self._oversized = self._shared, 0, None
+        self.large_bytes = 0
 
     def read(self, received_bytes: int, calls: deque[Call | ProduceCall]) -> int:
         """Append the requests that are complete now to ``calls``, and return their total size.
@@ -94,7 +103,7 @@ class FrameReader:
             calls.append(call)
             total += call.size
         if begin == filled:
-            self._buffer, self._filled = self._shared, 0
+            self._buffer, self._filled, self.large_bytes = self._shared, 0, 0
         else:
             self._keep(begin, filled)
         return total
@@ -124,6 +133,7 @@ class FrameReader:
         if self._buffer is self._shared or begin or rest == len(self._buffer):
             kept = self._buffer[begin:filled]
             whole = SIZE.size + SIZE.unpack_from(kept)[0] if rest >= SIZE.size else 0
+            self.large_bytes = whole if whole > OWN_BYTES else 0
             is_large = whole >= LARGE_FRAME_BYTES
             size = min(whole, max(KEPT_BYTES, GROWTH * rest)) if is_large else KEPT_BYTES
             self._buffer = memoryview(bytearray(size))

@@ -393,11 +393,11 @@ class Partition(Protocol):
     def peek(self) -> Fetched:
         """Return the partition's offsets without batches. The start is -1 if it needs a read."""
 
-    def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
-        """Return what ``fetch`` would, or None if that takes more than a look at the last batch.
+    def is_near_end(self, offset: int, most_bytes: int) -> bool:
+        """Return whether all batches from ``offset`` on are in memory, and no larger than this."""
 
-        A consumer that keeps up mostly needs just that batch, for which ``fetch`` costs twice as much.
-        """
+    def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
+        """Return what ``fetch`` would at half its cost, or None unless that is just the last batch."""
 
     async def fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,

@@ -14,8 +14,8 @@ from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
-from woodpecker.kafka.memory_budget import MemoryBudget
 from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
+from woodpecker.kafka.request_shares import RequestShares
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
@@ -134,7 +134,7 @@ class KafkaServer:
             runtime=self._runtime,
             handlers_for=self._handlers_for,
             refuses_clients=context.has_stepped_aside,
-            budget=MemoryBudget(lambda: context.partitions.borrowed_bytes),
+            budget=RequestShares(context.memory, lambda: context.partitions.borrowed_bytes),
             limit_log=context.limit_log,
             connections=self._connections,
         )

@@ -14,10 +14,12 @@ from woodpecker.kafka.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
 from woodpecker.kafka.read_turns import ReadTurns
+from woodpecker.kafka.response_memory import ResponseMemory
 from woodpecker.kafka.running_changes import RunningChanges
 from woodpecker.kafka.share_session import ShareSession
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
+from woodpecker.streaming.node.memory import MemoryBudget
 
 # Responses to reads can be large, so only this many are prepared for one connection at a time.
 READS_AT_ONCE = 64
@@ -59,6 +61,7 @@ class KafkaConnectionState:
         fetch_session: The partitions of a client that sends incremental Fetch requests.
         idle_partitions: The Fetch responses for partitions that have not changed.
         read_turns: The connection's turns under the quotas on reading.
+        responses: The memory for the records that it fetches.
         share_session: The partitions and locks of a client that belongs to a share group.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
@@ -93,11 +96,16 @@ class KafkaConnectionState:
     fetch_session: FetchSession = field(default_factory=FetchSession)
     idle_partitions: IdlePartitions = field(default_factory=IdlePartitions)
     read_turns: ReadTurns = field(init=False)
+    responses: ResponseMemory = field(default_factory=lambda: ResponseMemory(MemoryBudget(), str))
     share_session: ShareSession = field(default_factory=ShareSession)
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.read_turns = ReadTurns(self.idle_partitions.changed.set)
+
+    def describe(self) -> str:
+        """Name the client for an operator."""
+        return f"Kafka client {self.client!r} at {self.host}"
 
     def free_for_read(self) -> None:
         """Free the connection for a request that changes nothing, unless too many are running."""

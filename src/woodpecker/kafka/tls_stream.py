@@ -115,6 +115,9 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
         except ssl.SSLError:
             self.abort()
 
+    def get_write_buffer_size(self) -> int:
+        return self._outer.get_write_buffer_size()
+
     def pause_reading(self) -> None:
         self._outer.pause_reading()
 

@@ -13,7 +13,7 @@ from woodpecker.core.window import (
     Window,
     after_request,
 )
-from woodpecker.host.memory import Loan
+from woodpecker.host.memory import READ_AHEAD, Loan
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.prefetch import PrefetchLoad, Width, closing, in_width
 
@@ -43,11 +43,12 @@ class ReadAhead:
         ``size_of`` gives the size of a result, where that of its load is only a guess.
         """
         loan, width = Loan(), Width(loads=0, bytes=0, starts_gently=not self.is_wide)
-        is_waiting = True
+        usual_loan, is_waiting = Loan(READ_AHEAD), True
 
         def fit() -> None:
+            usual = 1 + usual_loan.resize((USUAL_SLOTS - 1) * REQUEST_BYTES) // REQUEST_BYTES
             extra = loan.resize(self._window.extra_bytes) // REQUEST_BYTES
-            width.loads = min(self._window.slots, USUAL_SLOTS + extra)
+            width.loads = min(self._window.slots, usual + extra)
             width.bytes = width.loads * REQUEST_BYTES
 
         async def timed(load: PrefetchLoad[T]) -> T:
@@ -76,6 +77,7 @@ class ReadAhead:
                     fit()
         finally:
             loan.resize(0)
+            usual_loan.resize(0)
 
 
 class ReadsAhead:

@@ -1,6 +1,6 @@
-"""How much memory buffers take: at most half of what there is, so that a small container does not kill a busy server.
+"""Derives the budget of each process from a server's memory, and sizes buffers to fit their parts.
 
-What somebody has set stays as it is.
+``streaming/core/memory.py`` divides the budget.
 """
 
 from __future__ import annotations
@@ -9,12 +9,21 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from woodpecker.host.memory import READ_AHEAD, WINDOWS, WINDOWS_MOST_BYTES, available_bytes
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.streaming.codec.records import PCHANNELS
+from woodpecker.streaming.core.archive.pacing import FEWEST_UPLOADS
+from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
-LEAST_BYTES = 1 << 20
+PROCESS_BYTES = 128 << 20  # an interpreter with its libraries, and the buffers of fixed size
+# The rest is for what no budget counts: tables, sockets, short-lived copies and fragmentation.
+COUNTED_SHARE = 0.6
+JOURNAL_SHARE = 1 / 16
+OBJECT_COPIES = 2  # an object of the archive is read back while it is still in memory
+LEAST_BYTES, LEAST_BUDGET_BYTES = 1 << 20, 64 << 20
 MOST_QUEUES = 16
 _NODE = NodeSettings(node="any")
 JOURNAL = {"queue_max_bytes": _NODE.queue_max_bytes, "cache_bytes": _NODE.cache_bytes}
@@ -30,32 +39,50 @@ async def pchannels_to_fit(records: StreamRecords, settings: StreamSettings) -> 
     return max(settings.new_pchannels, len(stored))
 
 
+def memory_of(settings: StreamSettings) -> int:
+    """Return how much memory a server may use with all its processes."""
+    available = available_bytes()
+    return min(settings.memory_bytes or available, available)
+
+
 def streaming_within(
     settings: StreamSettings, available: int, pchannels: int, *, has_journal: bool
 ) -> StreamSettings:
-    """The settings of channels with as much as fits."""
-    share = _share(pchannels, available, has_journal=has_journal)
+    """Return the settings for each worker, with its budget. No buffer gets more than was set."""
+    left = available - (settings.workers + has_journal) * PROCESS_BYTES
+    left -= sum(journal_within(JOURNAL, available).values()) if has_journal else 0
+    budget = max(LEAST_BUDGET_BYTES, int(left * COUNTED_SHARE) // settings.workers)
+    object_bytes = part_bytes(budget, Purpose.ARCHIVING) // FEWEST_UPLOADS // OBJECT_COPIES
+    most = {
+        "budget_bytes": budget,
+        "tail_bytes": budget,
+        "queue_bytes": part_bytes(budget, Purpose.REQUESTS) * settings.workers // pchannels,
+        "archive_object_bytes": object_bytes,
+        "archive_slice_bytes": object_bytes // 2,
+        "assembly_bytes": part_bytes(budget, Purpose.RESPONSES) // 4,
+    }
+    settings = replace(settings, tail_bytes=settings.tail_bytes // settings.workers)
+    if settings.budget_bytes == DEFAULTS.budget_bytes:
+        settings = replace(settings, budget_bytes=budget)
     less: dict[str, Any] = {
-        name: max(LEAST_BYTES, int(share * usual))
-        for name in ("tail_bytes", "queue_bytes")
-        if getattr(settings, name) == (usual := getattr(DEFAULTS, name))
+        name: min(getattr(settings, name), max(LEAST_BYTES, size_bytes))
+        for name, size_bytes in most.items()
     }
     return replace(settings, **less)
 
 
-def journal_within(values: Mapping[str, Any], available: int, pchannels: int) -> dict[str, Any]:
-    """The settings of a member's journal with as much as fits."""
-    share = _share(pchannels, available, has_journal=True)
+def journal_within(values: Mapping[str, Any], available: int) -> dict[str, Any]:
+    """Return the settings of a member's journal. A size that somebody has set stays as it is."""
+    most_bytes = max(LEAST_BYTES, int(available * JOURNAL_SHARE) // len(JOURNAL))
     less = {
-        name: max(LEAST_BYTES, int(share * usual))
-        for name, usual in JOURNAL.items()
-        if values[name] == usual
+        name: min(usual, most_bytes) for name, usual in JOURNAL.items() if values[name] == usual
     }
     return {**values, **less}
 
 
-def _share(pchannels: int, available: int, *, has_journal: bool) -> float:
-    """Of each buffer, if all together shall not take more than half."""
-    wanted = DEFAULTS.tail_bytes + pchannels * DEFAULTS.queue_bytes
-    wanted += sum(JOURNAL.values()) if has_journal else 0
-    return min(1.0, available / 2 / wanted)
+def share_with_transfers(memory: MemoryBudget) -> None:
+    """Let the windows of this process's logs borrow their part of a node's budget."""
+    WINDOWS.limit_bytes = min(WINDOWS_MOST_BYTES, part_bytes(memory.limit_bytes, Purpose.TRANSFERS))
+    READ_AHEAD.limit_bytes = part_bytes(memory.limit_bytes, Purpose.READ_AHEAD)
+    memory.meters[Purpose.TRANSFERS].append(lambda: WINDOWS.lent_bytes)
+    memory.meters[Purpose.READ_AHEAD].append(lambda: READ_AHEAD.lent_bytes)

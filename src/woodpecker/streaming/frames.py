@@ -18,6 +18,7 @@ from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.put_budget import Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
+from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
@@ -357,6 +358,7 @@ class NodeStatus:
     held_producers: Sequence[HeldProducer] = ()
     health: HealthReport | None = None  # None from older versions and from a single server
     is_stopping: bool = False  # it accepts no more pchannels
+    memory: MemoryReport | None = None  # None from older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

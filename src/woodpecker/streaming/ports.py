@@ -63,6 +63,17 @@ class PromptStream(Protocol, Generic[Out_contra, In_co]):
         """
 
 
+@runtime_checkable
+class BufferedStream(Protocol):
+    """A ``Stream`` that still holds a frame in memory after ``send`` has returned."""
+
+    async def drain(self) -> None:
+        """Wait until the network has taken all frames, or the stream has ended."""
+
+    def unsent_bytes(self) -> int | None:
+        """Return how much of the present frame the peer has yet to receive, if that is known."""
+
+
 class Endpoint(Protocol):
     """One address, from a client's side. Opening a stream does not wait for the other side."""
 

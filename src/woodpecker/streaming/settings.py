@@ -30,6 +30,8 @@ class StreamSettings:
     batches_in_flight: int = 16  # per session
     queue_bytes: int = 48 * MIB  # per pchannel
     control_bytes: int = 4 * MIB  # beside it, for control and abort batches
+    memory_bytes: int | None = None  # of a server with all its processes. None: all that it may use
+    budget_bytes: int = 4096 * MIB  # per node; a server derives it from its memory
     tail_bytes: int = 512 * MIB  # per node
     ephemeral_share: float = 0.1
     checkpoint_bytes: int = 64 * MIB

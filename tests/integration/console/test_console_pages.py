@@ -497,6 +497,7 @@ def test_a_member_that_is_killed_is_shown_as_gone(
             _open(page, nodes[0], "members")
             second = page.get_by_role("row", name="n2").first
             expect(second).to_contain_text("active", timeout=30_000)
+            expect(page.get_by_role("columnheader", name="Budget")).to_be_visible(timeout=30_000)
 
             async def kill() -> None:
                 await nodes[1].end(signal.SIGKILL)

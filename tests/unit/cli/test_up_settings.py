@@ -48,6 +48,7 @@ GIVEN = {
     "streaming.metrics_limit": "0",
     "streaming.session_ttl_ms": "9000",
     "streaming.beat_ms": "500",
+    "streaming.memory_bytes": "900000000",
     "streaming.tail_bytes": "2000000",
 }
 ELSEWHERE = {

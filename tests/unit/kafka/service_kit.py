@@ -53,6 +53,7 @@ class Wire(asyncio.Transport):
         super().__init__({"peername": ("127.0.0.1", 1), "socket": self})
         self.is_closed = False
         self.is_read = True
+        self.unsent_bytes = 0
         self._connection, self._name = connection, name
         self._answers = asyncio.StreamReader()
         connection.connection_made(self)
@@ -62,6 +63,9 @@ class Wire(asyncio.Transport):
 
     def writelines(self, parts):
         self._answers.feed_data(b"".join(parts))
+
+    def get_write_buffer_size(self):
+        return self.unsent_bytes
 
     def pause_reading(self):
         self.is_read = False

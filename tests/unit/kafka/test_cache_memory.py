@@ -72,6 +72,7 @@ async def test_a_full_cache_evicts_in_small_steps():
         await client.create("t")
         await send(client, bytes(100_000))
         budget.limit_bytes = budget.size_bytes
+        budget.fit()
         await send(client, b"v", 1)
         assert 0 < budget.limit_bytes - budget.size_bytes < 2 * STEP_BYTES
 

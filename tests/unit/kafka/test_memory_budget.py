@@ -9,8 +9,8 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
 
-from woodpecker.kafka import memory_budget
-from woodpecker.kafka.memory_budget import NOTHING, OWN_BYTES
+from woodpecker.kafka import request_shares
+from woodpecker.kafka.request_shares import NOTHING, OWN_BYTES
 from woodpecker.testing.virtual import on_virtual_time
 
 PART, SIZE, CROWD = 4 << 20, 100_000, 10
@@ -20,8 +20,8 @@ BESIDE = CROWD * (OWN_BYTES + 2 * SIZE)
 
 @pytest.fixture(autouse=True)
 def small_budget(monkeypatch):
-    monkeypatch.setattr(memory_budget, "WAITING_BYTES", PART)
-    monkeypatch.setattr(memory_budget, "WRITING_BYTES", PART)
+    monkeypatch.setattr(request_shares, "WAITING_BYTES", PART)
+    monkeypatch.setattr(request_shares, "WRITING_BYTES", PART)
 
 
 async def fill(clients, topic):
@@ -77,8 +77,8 @@ async def test_producers_on_a_slow_store_get_equal_shares_and_all_continue(monke
 
 @on_virtual_time
 async def test_a_request_that_is_larger_than_the_budget_proceeds(monkeypatch):
-    monkeypatch.setattr(memory_budget, "WRITING_BYTES", SIZE)
-    monkeypatch.setattr(memory_budget, "WAITING_BYTES", SIZE)
+    monkeypatch.setattr(request_shares, "WRITING_BYTES", SIZE)
+    monkeypatch.setattr(request_shares, "WAITING_BYTES", SIZE)
     async with a_service() as service:
         client = await a_producer(service)
         await fill(await throttled_crowd(service), "limited")

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from woodpecker.host.memory import available_bytes
-from woodpecker.server.memory import JOURNAL, journal_within, streaming_within
+from woodpecker.server.memory import JOURNAL, journal_within, memory_of, streaming_within
+from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.settings import DEFAULTS
 
 MIB = 1 << 20
@@ -33,13 +34,25 @@ def test_the_lowest_limit_counts(tmp_path: Path, groups: str, limits: dict[str, 
     assert available_bytes(tmp_path) == 512 * MIB
 
 
-def test_all_buffers_of_a_member_take_half_at_most_and_what_was_set_stays() -> None:
-    for available in (256 * MIB, 512 * MIB, 64 << 30):
-        stream = streaming_within(DEFAULTS, available, 16, has_journal=True)
-        journal = journal_within(JOURNAL, available, 16)
-        together = stream.tail_bytes + 16 * stream.queue_bytes + sum(journal.values())
-        assert together <= available / 2
-    assert (stream, journal) == (DEFAULTS, JOURNAL)
-    chosen = replace(DEFAULTS, tail_bytes=300 * MIB)
-    assert streaming_within(chosen, 256 * MIB, 16, has_journal=True).tail_bytes == 300 * MIB
-    assert journal_within({**JOURNAL, "cache_bytes": 0}, 256 * MIB, 16)["cache_bytes"] == 0
+@pytest.mark.parametrize(("mib", "workers"), [(256, 1), (512, 1), (2048, 1), (2048, 4), (65536, 1)])
+def test_the_budgets_leave_room_and_the_buffers_fit_their_parts(mib: int, workers: int) -> None:
+    stream = streaming_within(replace(DEFAULTS, workers=workers), mib * MIB, 16, has_journal=True)
+    journal = journal_within(JOURNAL, mib * MIB)
+    assert workers * stream.budget_bytes + sum(journal.values()) <= 0.6 * mib * MIB
+    assert stream.tail_bytes <= stream.budget_bytes
+    assert 16 * stream.queue_bytes <= workers * stream.budget_bytes / 4
+    assert most_uploads(stream) * stream.archive_object_bytes <= stream.budget_bytes / 4
+
+
+def test_two_gibibytes_are_enough_for_the_full_sizes() -> None:
+    stream = streaming_within(DEFAULTS, 2048 * MIB, 3, has_journal=True)
+    assert stream == replace(DEFAULTS, budget_bytes=stream.budget_bytes)
+    assert journal_within(JOURNAL, 2048 * MIB) == JOURNAL
+
+
+def test_settings_are_upper_bounds() -> None:
+    chosen = replace(DEFAULTS, tail_bytes=900 * MIB, memory_bytes=256 * MIB)
+    assert memory_of(chosen) == 256 * MIB
+    assert streaming_within(chosen, 4096 * MIB, 16, has_journal=True).tail_bytes == 900 * MIB
+    assert streaming_within(chosen, 256 * MIB, 16, has_journal=True).tail_bytes < 128 * MIB
+    assert journal_within({**JOURNAL, "cache_bytes": 0}, 256 * MIB)["cache_bytes"] == 0

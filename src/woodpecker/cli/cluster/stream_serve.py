@@ -49,7 +49,7 @@ COORDINATOR_FLAGS = (
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", *BROKER,
     "streaming.direct_port", "streaming.kafka_client_certificates", "streaming.workers", *PACING,
-    "streaming.metrics_limit",
+    "streaming.metrics_limit", "streaming.memory_bytes",
 )  # fmt: skip
 
 Kafka = Annotated[

@@ -6,6 +6,7 @@ A waiting Fetch keeps the batches that it has read, and counts them as delivered
 
 [C313] A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
 ends on time, with the records of its other partitions, so a client need not obey the throttle time.
+So does a Fetch that waits for memory, whose client keeps its place in line for the next one [C541].
 """
 
 from __future__ import annotations
@@ -120,7 +121,14 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
     poll = _FetchPoll(context, request)
-    responses: Any = await poll.run(asked)
+    memory = context.session.responses
+    try:
+        responses: Any = await poll.run(asked)
+    except BaseException:
+        memory.next.release()
+        raise
+    if memory.next.size_bytes:
+        memory.finish(poll.size_bytes)
     throttle_ms = poll.throttle_ms(len(asked)) if poll.delaying else 0
     return FetchResponse(throttle_time_ms=throttle_ms, session_id=session.id, responses=responses)
 
@@ -186,6 +194,8 @@ class _FetchPoll:
     _deadline_ms = 0.0
     _size = 0  # bytes found in all partitions
     _is_due = False  # set by an error, a backlog, or the end of the wait
+    _is_starved = False  # set when it gets no more memory
+    _is_denied = False  # whether the present read has met something that it has no memory for
 
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
@@ -195,6 +205,11 @@ class _FetchPoll:
         self._is_committed = request.isolation_level == READ_COMMITTED
         self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
         self.delaying: dict[_Topic, Rates] = {}
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the records that it has found."""
+        return self._size
 
     async def run(self, asked: Rows[FetchTopic]) -> Encoded:
         """Read what has changed, and do so again after each change. Return the response's topics."""
@@ -228,10 +243,28 @@ class _FetchPoll:
                 loop = asyncio.get_running_loop()
                 timer = loop.call_later(left_ms / 1000, self._time_out)
                 try:
-                    await cache.changed.next(loop)
+                    if session.responses.next.size_bytes:
+                        await self._wait_with_memory(cache.changed.next(loop))
+                    else:
+                        await cache.changed.next(loop)
                 finally:
                     timer.cancel()
         return self._respond(asked.encoded, idle, topics)
+
+    async def _wait_with_memory(self, change: asyncio.Future[None]) -> None:
+        """Keep only what the records need, and respond early if others wait for that [C542]."""
+        memory, reservation = self._context.memory, self._context.session.responses.next
+        if self._size <= memory.small_bytes:
+            reservation.release()
+        elif memory.responses.is_short:
+            self._time_out()
+        else:
+            reservation.resize(self._size)
+            memory.watch(self._time_out)
+        try:
+            await change
+        finally:
+            memory.unwatch(self._time_out)
 
     def _respond(self, keys: list[bytes], idle: list[Any], topics: dict[int, _Topic]) -> Encoded:
         """Join the responses of idle and other topics, count the records and cache what is idle."""
@@ -327,12 +360,12 @@ class _FetchPoll:
 
     @property
     def _is_full(self) -> bool:
-        return self._size >= max(self._max_bytes, 1)
+        return self._is_starved or self._size >= max(self._max_bytes, 1)
 
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
         """Read what is new in a partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         index = asked.partition
-        if self._size and self._is_full:
+        if (self._size or self._is_starved) and self._is_full:
             topic.reads.setdefault(
                 position, _Read([self._encoders.partition(index, -1, -1, -1, 0)])
             )
@@ -356,8 +389,8 @@ class _FetchPoll:
                 self._describe(read, asked, known, known.stable)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
                 return
-        found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
-        found = found or await self._fetch(read, partition, self._room(read, asked))
+        found = self._newest_if_small(read, partition)
+        found = found or await self._fetch_in_budget(read, partition, self._room(read, asked))
         self._add(topic, position, asked, found)
 
     async def _read_limited(self) -> None:
@@ -398,8 +431,8 @@ class _FetchPoll:
         # Other readers must not get the same room while this one waits for the store.
         reader.charge(rates, most)
         try:
-            found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
-            found = found or await self._fetch(read, partition, most)
+            found = self._newest_if_small(read, partition)
+            found = found or await self._fetch_in_budget(read, partition, most)
             size_bytes = self._add(topic, position, asked, found)
             read.charges.append((rates, size_bytes))
         except KafkaRefusal as refusal:
@@ -412,13 +445,60 @@ class _FetchPoll:
         """Return how many more bytes the request allows for a partition."""
         return min(asked.partition_max_bytes - read.size_bytes, self._max_bytes - self._size)
 
-    async def _fetch(self, read: _Read, partition: Partition, most_bytes: int) -> Fetched:
-        """Continue to read one partition. Raises: KafkaRefusal."""
-        left_ms = max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-        return await partition.fetch(
-            read.next_offset, most_bytes, int(left_ms), self._context.session.pace,
-            committed=self._is_committed,
-        )  # fmt: skip
+    def _newest_if_small(self, read: _Read, partition: Partition) -> Fetched | None:
+        found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
+        if found and self._size + len(found.batches[0].data) > self._context.memory.small_bytes:
+            return None
+        return found
+
+    async def _fetch_in_budget(self, read: _Read, partition: Partition, most_bytes: int) -> Fetched:
+        """Continue to read one partition, or find nothing for lack of memory. Raises: KafkaRefusal."""
+        memory, responses = self._context.memory, self._context.session.responses
+        offset, line = read.next_offset, memory.responses
+        most_bytes = min(most_bytes, line.step_bytes - memory.small_bytes)
+        # A consumer that keeps up does not queue behind those that catch up.
+        is_small = offset >= partition.end or (
+            not line.admits(self._size + most_bytes)
+            and partition.is_near_end(offset, memory.small_bytes - self._size)
+        )
+        may_read = is_small or self._admit(most_bytes)
+        while may_read or (not self._is_starved and await responses.wait(self._left_ms)):
+            if (found := await self._fetch(offset, partition, most_bytes)) is not None:
+                return found
+            may_read = False
+        self._is_starved = self._is_due = True
+        return partition.peek()
+
+    def _admit(self, more_bytes: int) -> bool:
+        """Return whether the response may grow. If not, it ends or, while it is small, lines up."""
+        small_bytes, size_bytes = self._context.memory.small_bytes, self._size + more_bytes
+        reservation = self._context.session.responses.next
+        if self._size > small_bytes:
+            self._is_denied = self._is_starved = not reservation.grow(size_bytes)
+        else:
+            self._is_denied = size_bytes > small_bytes and not reservation.ask(size_bytes)
+        return not self._is_denied
+
+    @property
+    def _left_ms(self) -> int:
+        return int(max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS))
+
+    async def _fetch(self, offset: int, partition: Partition, most_bytes: int) -> Fetched | None:
+        """Read, or return None if the first batch needs more memory. Raises: KafkaRefusal."""
+        pace, committed = self._context.session.pace, self._is_committed
+        pace.admit, self._is_denied = self._admit, False
+        try:
+            found = partition.fetch_newest(offset, committed=committed) or await partition.fetch(
+                offset, most_bytes, self._left_ms, pace, committed=committed
+            )
+        except KafkaRefusal:
+            self._context.session.responses.next.resize(self._size)
+            raise
+        finally:
+            pace.admit = None
+        if found.batches and not self._is_denied:
+            self._admit(sum(map(len, map(_DATA, found.batches))))
+        return None if self._is_denied else found
 
     def _add(self, topic: _Topic, position: int, asked: FetchPartition, found: Fetched) -> int:
         """Add what was found to a partition's response, and return its size. Raises: KafkaRefusal."""

@@ -38,11 +38,18 @@ async def fetch(context: RequestContext, request: api.ShareFetchRequest) -> api.
         return api.ShareFetchResponse(error_code=error, error_message=refused.message)
     answers = {key: api.FetchedSharePartition(partition_index=key[1]) for key, _ in _named(request)}
     acknowledged = _Acknowledgements(context, request)
-    if request.share_session_epoch == api.CLOSE:
-        session.close()
-    elif not request.is_renew_ack:
-        answers |= await _SharePoll(context, request, queues).run()
-    for key, refusal in (await acknowledged.outcomes()).items():
+    memory = context.session.responses
+    try:
+        if request.share_session_epoch == api.CLOSE:
+            session.close()
+        elif not request.is_renew_ack:
+            answers |= await _SharePoll(context, request, queues).run()
+        refusals = await acknowledged.outcomes()
+    except BaseException:
+        memory.next.release()
+        raise
+    memory.finish(memory.next.size_bytes)
+    for key, refusal in refusals.items():
         answers[key].acknowledge_error_code = fetch_error_of(refusal)
         answers[key].acknowledge_error_message = refusal.message
     topics: dict[bytes, list[api.FetchedSharePartition]] = {}
@@ -180,7 +187,8 @@ class _SharePoll:
                 partitions = list(self._usable().values())
                 wait_ms = min(wait_ms, ERROR_WAIT_MS) if self._answers else wait_ms
                 async with asyncio.timeout(wait_ms / 1000):
-                    await self._poll(partitions)
+                    if await self._wait_for_memory(wait_ms):
+                        await self._poll(partitions)
         finally:
             self._withdraw()
         # A permission may have been revoked during the wait.
@@ -191,13 +199,25 @@ class _SharePoll:
                     partition.put_back()
         is_only = sum([one.held > 0 for one in session.attached.values()]) == 1
         whole_batches = request.share_acquire_mode == api.BATCH_OPTIMIZED
+        size_bytes = 0
         for key, partition in usable.items():
             taken = partition.take(whole_batches=whole_batches, is_only=is_only)
             if taken is not None:
+                size_bytes += sum(map(len, taken.records))
                 self._answers[key] = api.FetchedSharePartition(
                     partition_index=key[1], records=taken.records, acquired_records=taken.acquired
                 )
+        self._context.session.responses.next.resize(size_bytes)
         return self._answers
+
+    async def _wait_for_memory(self, most_ms: float) -> bool:
+        """Wait for a turn, and size the response. It holds nothing while it waits for messages."""
+        memory, responses = self._context.memory, self._context.session.responses
+        if not (responses.next.ask(memory.small_bytes) or await responses.wait(most_ms)):
+            return False
+        responses.next.release()
+        self._max_bytes = min(self._max_bytes, memory.portion_bytes)
+        return True
 
     def _reserved(self) -> SharedPartition | None:
         """Return the partition whose suspect the client must run alone, if there is one [C87]."""

@@ -58,6 +58,7 @@ def start_backend(
         brokers=brokers,
         authorizer=member.authorizer,
         access=member.access,
+        memory=node.memory,
         quotas=node.quotas,
         report_producers=node.report_producers,
         since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,

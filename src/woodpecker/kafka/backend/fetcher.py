@@ -10,6 +10,7 @@ end of a partition, and would otherwise wait forever.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 
 from msgspec import Struct, field
@@ -40,6 +41,7 @@ class Found(Struct, kw_only=True):
     """Collects the batches of one response. ``next`` is the first offset that is still missing.
 
     It gets nothing from ``end`` on. A consumer of committed messages gets no aborted batch.
+    ``admit`` says whether there is memory for a large message, before that is read.
     """
 
     next: int
@@ -50,6 +52,7 @@ class Found(Struct, kw_only=True):
     size_bytes: int = 0
     is_in_gap: bool = False  # whether offsets were skipped after the last batch
     steps: int = 0
+    admit: Callable[[int], bool] | None = None
 
     def add(self, batch: StoredBatch) -> bool:
         """Add a batch if it fits or is the first, and return whether there is room for more."""
@@ -88,6 +91,14 @@ class BatchFetcher:
             return None
         return StoredBatch(offset, self._leader_epoch, newest[1] - offset, newest[2])
 
+    def is_near_end(self, offset: int, most_bytes: int) -> bool:
+        """Return whether all batches from ``offset`` on are in memory, and no larger than this."""
+        for _, _, _, end, content in self._leader.tail.from_offset(self._view.vcid, offset):
+            most_bytes -= len(content) if type(content) is bytes else content.size_bytes
+            if most_bytes < 0 or end >= self._view.end:
+                return most_bytes >= 0
+        return False
+
     async def at_tail(self, found: Found) -> bool:
         """Add batches from the tail buffer, without scanning for them.
 
@@ -107,7 +118,7 @@ class BatchFetcher:
             count = delivered(meta.column.body, meta.count)
             if not has_messages(leader, meta, committed=found.is_committed):
                 found.skip_to(meta.column.offset + count)
-            elif not found.add(await self._from_log(slot.content, count)):
+            elif not await self._add_from_log(found, slot.content, count):
                 return True
             found.steps += 1
             if found.steps % SLOW_STEPS_A_TURN == 0:
@@ -149,6 +160,7 @@ class BatchFetcher:
         reader = OffsetReader(
             leader, view.vcid, found.next, end, committed=found.is_committed, place=place
         )
+        reader.admit = found.admit
         is_paced = reader.is_in_archive and pace and not pace.may_wait_for_slice(now_ms())
         while reader.is_in_archive:
             before = reader.next
@@ -187,7 +199,7 @@ class BatchFetcher:
             else:
                 # Each native transaction may need a read of its own. Many of them would outlast
                 # the client's timeout, and every retry would begin with the first again.
-                has_room = found.add(await self._from_log(source, count)) and not (
+                has_room = await self._add_from_log(found, source, count) and not (
                     _is_commit(source.meta) and leader.runtime.monotonic_ms() >= until_ms
                 )
             if not has_room:
@@ -198,6 +210,13 @@ class BatchFetcher:
         found.skip_to(reader.next)
         await leader.runtime.sleep_ms(0)
         return True
+
+    async def _add_from_log(self, found: Found, batch: LogBatch, count: int) -> bool:
+        body = batch.meta.column.body
+        pieces = body.entries if isinstance(body, Data) and body.join else 0
+        if pieces and found.admit and not found.admit(pieces * self._leader.settings.chunk_bytes):
+            return False
+        return found.add(await self._from_log(batch, count))
 
     async def stored(self, batch: NumberedBatch) -> StoredBatch:
         """Return a batch in Kafka's format. Raises: the errors of ``catch_up``."""

@@ -180,6 +180,10 @@ class LedPartition:
         """Wake all waiting fetches, because the term has ended or the channel was deleted."""
         self._view.close()
 
+    def is_near_end(self, offset: int, most_bytes: int) -> bool:
+        """Return whether all batches from ``offset`` on are in memory, and no larger than this."""
+        return self._fetcher.is_near_end(offset, most_bytes)
+
     def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
         """Return what ``fetch`` would if that is just the last batch, and all else is as usual."""
         leader, vcid = self._leader, self.vcid
@@ -218,6 +222,7 @@ class LedPartition:
         if committed and (first_open := self._first_open(start)) is not None:
             end = first_open
         found = Found(next=offset, end=end, max_bytes=max_bytes, is_committed=committed)
+        found.admit = pace.admit if pace else None
         if not await self._fetcher.at_tail(found) and not found.batches:
             await self._fetcher.catch_up(found, leader.runtime.monotonic_ms() + wait_ms, pace)
         if has_marker := found.is_in_gap:

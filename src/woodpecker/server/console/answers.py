@@ -111,6 +111,15 @@ class Overview(Answer):
     transfer_per_month: float | None = None
 
 
+class MemoryUse(Answer):
+    """A member's budget of memory, what it holds by purpose, and the first few clients that wait."""
+
+    budget_bytes: int
+    held_bytes: dict[str, int]
+    waiting: int
+    waiters: list[str]
+
+
 class Member(Answer):
     """A process that serves channels. ``state`` is active, draining, frozen or gone."""
 
@@ -125,6 +134,7 @@ class Member(Answer):
     memory_bytes: int
     is_safe_to_end: bool
     waits_for: str
+    memory: MemoryUse | None = None
 
 
 class Journal(Answer):

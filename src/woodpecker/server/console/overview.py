@@ -42,6 +42,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
+from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import (
     ClusterState,
@@ -302,6 +303,16 @@ def _member(node: NodeInfo, pchannels: Sequence[PchannelInfo]) -> answers.Member
         memory_bytes=sum(status.memory_bytes for status in mine),
         is_safe_to_end=node.safe_to_terminate,
         waits_for=node.waits_for,
+        memory=_memory(node.memory) if node.memory and node.is_alive else None,
+    )
+
+
+def _memory(report: MemoryReport) -> answers.MemoryUse:
+    return answers.MemoryUse(
+        budget_bytes=report.budget_bytes,
+        held_bytes={part.purpose: part.held_bytes for part in report.parts},
+        waiting=sum(part.waiting for part in report.parts),
+        waiters=list(report.waiters),
     )
 
 

@@ -24,14 +24,13 @@ from woodpecker.app.streaming import make_dialer
 from woodpecker.codec import records
 from woodpecker.core.joining import Manner
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.replay import IDENTITY
 from woodpecker.rpc.credentials import ANY_HOST, parse_address
 from woodpecker.server import process
 from woodpecker.server.http import Site
-from woodpecker.server.memory import journal_within
+from woodpecker.server.memory import journal_within, memory_of
 from woodpecker.server.process import ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild
@@ -43,7 +42,6 @@ from woodpecker.server.roles.streaming import (
     StreamingRole,
     console_of,
     keyring_of,
-    queues_of,
 )
 from woodpecker.server.roles.streaming_settings import DEFAULT, ProcessSettings
 from woodpecker.server.roles.workers import WorkersRole
@@ -162,18 +160,17 @@ class JoiningRole:
             await dialer.close()
         self._streaming.be(replace(serving.roles, node=seat.name, host=host_id(), claim=seat.claim))
         if settings.directory is not None:
-            values = await self._journal_values(seat.name, process)
+            values = self._journal_values(seat.name, process)
             self.journal = process.journal = JournalChild(values, process.runtime)
             process.parts.push_async_callback(self.journal.close)
 
-    async def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
+    def _journal_values(self, name: str, process: process.Process[Any]) -> dict[str, Any]:
         settings = self._settings
         listen, _ = parse_address(settings.serving.listen, "--host")
         host, _ = parse_address(str(settings.serving.advertise), "--advertise")
-        stream = replace(settings.serving.stream or DEFAULTS, workers=settings.serving.workers)
-        pchannels = await queues_of(process, stream)
+        stream = settings.serving.stream or DEFAULTS
         return {
-            **journal_within(settings.journal, available_bytes(), pchannels),
+            **journal_within(settings.journal, memory_of(stream)),
             "node": name,
             "dir": str(settings.directory),
             "listen": f"{listen}:{settings.journal_port}",

@@ -15,7 +15,6 @@ from woodpecker.app.streaming import HOW_TO_GET_GRPC, access_of, make_dialer
 from woodpecker.core.costs import is_billed
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.host.memory import WINDOWS, available_bytes
 from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.brokers import withdraw
 from woodpecker.lazy_dataclasses import dataclass
@@ -29,7 +28,12 @@ from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
 from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.http import Site
-from woodpecker.server.memory import pchannels_to_fit, streaming_within
+from woodpecker.server.memory import (
+    memory_of,
+    pchannels_to_fit,
+    share_with_transfers,
+    streaming_within,
+)
 from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
@@ -187,6 +191,7 @@ class StreamingRole:
         self, node: StreamingNode, stream: StreamSettings, process: process.Process[Any]
     ) -> None:
         """Start the tasks that watch the node's name and measure its topics."""
+        share_with_transfers(node.memory)
         watching = process.runtime.spawn(self._watch(node, process), "watch the name")
         process.parts.callback(watching.cancel)
         if process.http and stream.metrics_limit:
@@ -203,18 +208,16 @@ class StreamingRole:
 
     async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
         """Return the settings that suit the store, with this worker's part of the memory."""
-        settings, available = self._settings, available_bytes()
-        WINDOWS.fit_to(available // settings.workers)
+        settings = self._settings
         stream = settings.stream or alone_with(settings.chosen, settings_for(await process.store()))
         stream = with_test_settings(stream, os.environ)
         if settings.worker > 1:
             return stream  # Worker 1 has done the rest.
         stream = replace(stream, workers=settings.workers)
         pchannels = await queues_of(process, stream)
-        stream = streaming_within(
-            stream, available, pchannels, has_journal=bool(settings.roles.host)
+        return streaming_within(
+            stream, memory_of(stream), pchannels, has_journal=bool(settings.roles.host)
         )
-        return replace(stream, tail_bytes=stream.tail_bytes // settings.workers)
 
     @property
     def settings(self) -> ProcessSettings:

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.access.tokens import Verdict
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.member import Member
+from woodpecker.streaming.node.memory import MemoryBudget
 
 PREFIX = "woodpecker_stream_"
 
@@ -43,6 +44,8 @@ PCHANNEL = {
 }
 DOWN, BLOCKED = "member_down", "dead_letters_blocked"
 TOKEN_CHECKS, ISSUER_UP = "token_checks_total", "issuer_up"
+BUDGET, BUDGET_HELD = "memory_budget_bytes", "memory_held_bytes"
+BUDGET_WAITING, BUDGET_RECLAIMS = "memory_waiting_clients", "memory_reclaims_total"
 ASSIGNMENTS = "pchannels that this node has been given, by what it does with them"
 
 
@@ -87,6 +90,21 @@ def _token_metrics(verifier: TokenVerifier) -> list[Metric]:
     return [checks, GaugeMetricFamily(PREFIX + ISSUER_UP, meaning, value=is_up)]
 
 
+def _memory_metrics(memory: MemoryBudget) -> list[Metric]:
+    meaning = "the part of the budget of memory that is in use, by purpose"
+    held = GaugeMetricFamily(PREFIX + BUDGET_HELD, meaning, labels=("purpose",))
+    meaning = "clients that wait for memory, by purpose"
+    waiting = GaugeMetricFamily(PREFIX + BUDGET_WAITING, meaning, labels=("purpose",))
+    for part in memory.report().parts:
+        held.add_metric([part.purpose], part.held_bytes)
+        waiting.add_metric([part.purpose], part.waiting)
+    meaning = "the memory that this process may use for messages"
+    limit = GaugeMetricFamily(PREFIX + BUDGET, meaning, value=memory.limit_bytes)
+    meaning = "how often memory was taken back from a client that had stalled"
+    reclaims = CounterMetricFamily(PREFIX + BUDGET_RECLAIMS, meaning, value=memory.reclaimed)
+    return [limit, held, waiting, reclaims]
+
+
 class StreamCollector(Collector):
     """Turns one status snapshot into Prometheus metrics, for a single scrape."""
 
@@ -95,6 +113,7 @@ class StreamCollector(Collector):
         self._pchannels = [] if member is None else pchannels_of(member)
         node, coordinator = member and member.node, member and member.coordinator
         self._blocked = node.dead_letters.blocked() if node else 0
+        self._memory = _memory_metrics(node.memory) if node else []
         term = coordinator and coordinator.leadership
         self._down = _down_by_name(term) if term else {}
         verifier = member and member.authorizer.verifier
@@ -112,6 +131,7 @@ class StreamCollector(Collector):
             down.add_metric([name], is_down)
         yield down
         yield from self._tokens
+        yield from self._memory
         if "node" not in self._status:
             return
         meaning = "rejected messages that cannot be sent to their dead-letter channel"

@@ -34,6 +34,7 @@ STREAM = (
     "expected_nodes",
     "session_ttl_ms",
     "beat_ms",
+    "memory_bytes",
     "tail_bytes",
     "linger_ms",
     "max_cost_per_month",
@@ -201,7 +202,7 @@ def _workers(values: Mapping[str, Any]) -> int:
     """Return the number of workers. Raises: InvalidRequest: some could never get a log."""
     wanted, pchannels = values.get("workers", 1), values.get("pchannels")
     if wanted == "auto":
-        fitting = available_bytes() // AUTO_WORKER_BYTES
+        fitting = (values.get("memory_bytes") or available_bytes()) // AUTO_WORKER_BYTES
         return max(1, min(usable_cores(), fitting, pchannels or fitting, AUTO_MOST_WORKERS))
     if pchannels is not None and pchannels < wanted:
         raise InvalidRequest(

@@ -26,6 +26,7 @@ from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotal
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.cluster.workers import following_member
+from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
@@ -73,6 +74,7 @@ class Membership:
         self._quotas = QuotaTotals()
         self._bills: dict[str, Bill | None] = {}
         self._pacings: dict[str, Pacing | None] = {}
+        self._memory: dict[str, MemoryReport | None] = {}
         self._held_producers: dict[str, Sequence[HeldProducer]] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
         self._looked_ms = self._news_ms = -math.inf
@@ -141,6 +143,7 @@ class Membership:
         self._quotas.report(name, ())
         self._bills.pop(name, None)
         self._pacings.pop(name, None)
+        self._memory.pop(name, None)
         self._held_producers.pop(name, None)
         self._traffic.pop(name, None)
 
@@ -234,6 +237,10 @@ class Membership:
     def pacing(self, name: str) -> Pacing | None:
         """Return the options by which a node spaces its blocks, if it has reported them."""
         return self._pacings.get(name)
+
+    def memory(self, name: str) -> MemoryReport | None:
+        """Return what a node last reported about its memory."""
+        return self._memory.get(name)
 
     def held_producers(self, name: str) -> Sequence[HeldProducer]:
         """Return the Kafka producers of a node that their own settings hold back."""
@@ -382,6 +389,7 @@ class Membership:
         self._quotas.report(frame.node, frame.quotas)
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing
+        self._memory[frame.node] = frame.memory
         self._held_producers[frame.node] = frame.held_producers
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
         changed = {status.pchannel: status for status in frame.pchannels}

@@ -215,6 +215,7 @@ class Operations:
             ),
             waits_for=waits_for,
             pacing=self._membership.pacing(name),
+            memory=self._membership.memory(name),
             held_producers=self._membership.held_producers(name),
             sick=self._membership.fleet.sickness(name),
             store_fault=node.health.store_fault if node.health and node.is_heard(now_ms) else "",

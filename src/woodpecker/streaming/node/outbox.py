@@ -3,29 +3,39 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from typing import Any, Generic, TypeVar
 
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.ports import PromptStream, Stream
+from woodpecker.streaming.node.memory import MemoryBudget
+from woodpecker.streaming.ports import BufferedStream, PromptStream, Stream
 
 Frame = TypeVar("Frame")
 
 FRAME_BYTES = 256  # the approximate size of a frame that carries no data
 
+_log = logging.getLogger("woodpecker.streaming")
+
 
 class Outbox(Generic[Frame]):
     """Queues a stream's frames without blocking, while one task sends them in order.
 
-    A frame skips the queue and the task if the stream takes it at once.
+    A small frame skips the queue and the task if the stream takes it at once.
 
     The outbox has no size limit of its own. Its users bound it, through the credit of consumers and
-    the in-flight batches of producers.
+    the in-flight batches of producers. All but a small backlog counts in the node's budget until
+    the network has taken it.
     """
 
-    def __init__(self, stream: Stream[Frame, Any]) -> None:
+    def __init__(self, stream: Stream[Frame, Any], memory: MemoryBudget | None = None) -> None:
+        self.memory = memory or MemoryBudget()
+        self._small_bytes = self.memory.small_bytes
+        self._buffered = stream if isinstance(stream, BufferedStream) else None
+        self._counted = 0  # the number of frames that count in the budget
+        self._sending_bytes = 0
         self._stream = stream
-        self._frames: deque[tuple[Frame, int]] = deque()
+        self._frames: deque[tuple[Frame, int, bool]] = deque()
         self._wake = asyncio.Event()
         self._room = asyncio.Event()
         self._offer = stream.offer if isinstance(stream, PromptStream) else None
@@ -34,11 +44,18 @@ class Outbox(Generic[Frame]):
 
     def put(self, frame: Frame, size_bytes: int = FRAME_BYTES) -> None:
         """Queue a frame, or drop it if the stream has ended."""
-        if self._is_ending or (self._is_idle and self._offer is not None and self._offer(frame)):
+        if self._is_ending or (
+            self._is_idle
+            and size_bytes <= self._small_bytes
+            and self._offer is not None
+            and self._offer(frame)
+        ):
             return
         self._is_idle = False
-        self._frames.append((frame, size_bytes))
         self.size_bytes += size_bytes
+        if is_counted := self.size_bytes > self._small_bytes:
+            self._count(size_bytes, 1)
+        self._frames.append((frame, size_bytes, is_counted))
         self._wake.set()
 
     @property
@@ -71,12 +88,49 @@ class Outbox(Generic[Frame]):
                     self._wake.clear()
                     await self._wake.wait()
                     continue
-                frame, size_bytes = self._frames.popleft()
-                await self._stream.send(frame)
-                self.size_bytes -= size_bytes
-                self._room.set()
+                await self._send_first()
         except Refused:  # the stream was cut, which the peer handles on its own
-            self._frames.clear()
+            pass
         finally:
+            while self._frames:
+                _, size_bytes, is_counted = self._frames.pop()
+                if is_counted:
+                    self._count(size_bytes, -1)
             self._is_ending = True
             self._room.set()
+
+    async def _send_first(self) -> None:
+        frame, size_bytes, is_counted = self._frames.popleft()
+        self._sending_bytes = size_bytes
+        if self._counted:
+            self._watch()
+        try:
+            await self._stream.send(frame)
+            del frame
+            if size_bytes > self._small_bytes and self._buffered is not None:
+                await self._buffered.drain()
+        finally:
+            if is_counted:
+                self._count(size_bytes, -1)
+        self.size_bytes -= size_bytes
+        self._room.set()
+
+    def _count(self, size_bytes: int, sign: int) -> None:
+        line, cost_bytes = self.memory.cost_of(size_bytes)
+        self.memory.add(line, sign * cost_bytes)
+        self._counted += sign
+        if not self._counted:
+            self.memory.unwatch(self._drop_unread)
+        elif self._counted == sign:
+            self._watch()
+
+    def _watch(self) -> None:
+        self.memory.watch(self._drop_unread, self._unsent_bytes, self._sending_bytes)
+
+    def _unsent_bytes(self) -> int | None:
+        # With nothing unsent, the frame is still being encoded.
+        return None if self._buffered is None else self._buffered.unsent_bytes() or None
+
+    def _drop_unread(self) -> None:
+        _log.warning("a stream is closed, because its client does not read while memory is short")
+        self._stream.cut()

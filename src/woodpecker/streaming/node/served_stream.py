@@ -33,7 +33,7 @@ class ServedStream(ABC, Generic[Down, Up]):
         self._stream = stream
         self._kind = kind
         self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
-        self._outbox = Outbox(stream)
+        self._outbox = Outbox(stream, leader.context.budget.memory)
         self._receiving: asyncio.Task[None] | None = None
 
     def leave(self, last: Moved) -> None:

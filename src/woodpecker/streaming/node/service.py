@@ -20,6 +20,7 @@ from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
@@ -37,6 +38,7 @@ from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
 from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, ForwardingWork
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
+from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.mirror.groups import GroupRequests
 from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
@@ -174,6 +176,7 @@ class StreamingNode:
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}
+        self.memory.meters[Purpose.REQUESTS].append(self._queued_bytes)
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
@@ -250,6 +253,17 @@ class StreamingNode:
     def report_producers(self, held: Sequence[HeldProducer]) -> None:
         """Name these Kafka producers to the coordinator, in place of the earlier ones."""
         self._statuses.held_producers = held
+
+    @property
+    def memory(self) -> MemoryBudget:
+        """The node's budget of memory, which its Kafka port shares."""
+        return self._context.budget.memory
+
+    def _queued_bytes(self) -> int:
+        """Return what waits for the logs, apart from what transfers and Kafka's requests count."""
+        leaders = [leader for owner in self._owners.values() if (leader := owner.serving)]
+        queued = sum([max(0, one.sequencer.queued_bytes - one.borrowed_bytes) for one in leaders])
+        return max(0, queued - self.memory.requests.held_bytes)
 
     @property
     def quotas(self) -> Quotas:
@@ -569,7 +583,9 @@ class StreamingNode:
 
 def _tail_budget(settings: StreamSettings, observer: Observer) -> TailBudget:
     ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
-    return TailBudget(settings.tail_bytes, ephemeral_bytes, observer)
+    return TailBudget(
+        settings.tail_bytes, ephemeral_bytes, observer, MemoryBudget(settings.budget_bytes)
+    )
 
 
 def _no_hello(frame: object) -> Refused:

@@ -57,7 +57,7 @@ class Statuses:
         if self._checkups is not None and first.health is None:
             self._checkups.hear(first)
         self.is_known = True
-        outbox: Outbox[frames.NodeStatus] = Outbox(stream)
+        outbox: Outbox[frames.NodeStatus] = Outbox(stream, self._context.budget.memory)
         self._streams += 1
         number = self._streams
         changed = self._changed[number] = asyncio.Event()
@@ -100,6 +100,7 @@ class Statuses:
             pchannels=news,
             clock_us=context.clock.tell(),
             memory_bytes=context.budget.size_bytes,
+            memory=context.budget.memory.report(),
             quotas=context.quotas.use,
             bill=self._billing.own,
             pacing=self._billing.pacing,

@@ -14,7 +14,7 @@ from contextlib import suppress
 from struct import Struct
 from typing import cast
 
-from woodpecker.host.sockets import keep_alive
+from woodpecker.host.sockets import keep_alive, unsent_bytes
 
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
@@ -82,6 +82,14 @@ class Direct(asyncio.BufferedProtocol):
             self._unsent = head + frame
         else:
             transport.write(head + frame)
+
+    async def drain(self) -> None:
+        """Wait until the network has accepted nearly all frames, or the connection is lost."""
+        await self._writable.wait()
+
+    def unsent_bytes(self) -> int:
+        """Return how much the peer has yet to receive."""
+        return 0 if self._transport is None else unsent_bytes(self._transport)
 
     def write_soon(self, frame: bytes) -> bool:
         """Send a small frame with the others of this turn of the event loop, or return False."""

@@ -27,7 +27,7 @@ from msgspec import Struct, structs
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import TURN_WORK
 from woodpecker.streaming import frames, requests, work_frames
-from woodpecker.streaming.core import refusals, values
+from woodpecker.streaming.core import memory, refusals, values
 from woodpecker.streaming.core.cluster import health, put_budget
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -157,6 +157,7 @@ def _named() -> dict[str, type[Any]]:
             values,
             refusals,
             health,
+            memory,
             put_budget,
             frames,
             requests,

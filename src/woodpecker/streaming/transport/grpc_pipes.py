@@ -8,6 +8,7 @@ frame.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any
@@ -49,6 +50,8 @@ class FramePipes:
         self._decode = decode
         self._decoding, self._decoding_work = decoding, WorkBudget()
         self._encoding_work = encoding_work or WorkBudget()
+        self._is_writing = self._has_ended = False
+        self._written = asyncio.Event()
 
     def offer(self, frame: Any) -> bool:
         """See ``PromptStream.offer``."""
@@ -59,6 +62,17 @@ class FramePipes:
         if not self.offer(frame):
             await self.out.put(frame)
 
+    async def drain(self) -> None:
+        """Wait until the route has taken all frames, or ``end_draining`` is called."""
+        while (self._is_writing or self.out.has_frames) and not self._has_ended:
+            self._written.clear()
+            await self._written.wait()
+
+    def end_draining(self) -> None:
+        """Let ``drain`` return from now on, because the stream is cut."""
+        self._has_ended = True
+        self._written.set()
+
     async def write_all(self, route: GrpcRoute) -> None:
         """Write frames until ``out`` is closed. Raises: the errors of the pipe and the route."""
         while True:
@@ -66,10 +80,14 @@ class FramePipes:
             handle = None if direct is None else partial(self._write_soon, direct)
             if (frame := await self.out.take(handle)) is None:
                 return
-            data = frame if type(frame) is bytes else self._encode(frame)
-            if not isinstance(data, bytes):
-                data = await self._encoding_work.run(data)
-            await route.write(data, has_more=self.out.has_frames)
+            frame = frame if type(frame) is bytes else self._encode(frame)
+            self._is_writing = True
+            if not isinstance(frame, bytes):
+                frame = await self._encoding_work.run(frame)
+            await route.write(frame, has_more=self.out.has_frames)
+            # An idle stream must not keep its last frame, which may be large.
+            frame, self._is_writing = None, False
+            self._written.set()
 
     def _write_soon(self, direct: Direct, frame: Any) -> bool:
         try:
@@ -88,6 +106,7 @@ class FramePipes:
                 frame = await self._decoding_work.run(self._decoding(data))
             if frame is not None:
                 await self.into.put(frame)
+            frame = data = None
             data = await route.read(self._take)
 
     def _take(self, data: memoryview) -> bool:

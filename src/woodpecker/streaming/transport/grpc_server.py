@@ -253,6 +253,14 @@ class _ServerEnd:
     async def send(self, frame: Any) -> None:
         await self._pipes.send(frame)
 
+    async def drain(self) -> None:
+        await self._pipes.drain()
+        if (direct := self._route.writes) is not None:
+            await direct.drain()
+
+    def unsent_bytes(self) -> int | None:
+        return None if (direct := self._route.writes) is None else direct.unsent_bytes()
+
     async def receive(self) -> Any:
         return await self._into.take()
 
@@ -263,6 +271,7 @@ class _ServerEnd:
         self._out.cut()
         self._into.cut()
         self._route.cut()
+        self._pipes.end_draining()
 
     def finish(self, reason: Refused | None) -> None:
         """End the stream after the frames that were already sent, with ``reason`` as its error."""

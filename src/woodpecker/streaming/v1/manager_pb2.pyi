@@ -101,7 +101,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ..., readers: _Optional[int] = ..., readers_waiting: _Optional[int] = ..., read_bytes_s: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping", "memory")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +115,7 @@ class NodeStatus(_message.Message):
     HELD_PRODUCERS_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     IS_STOPPING_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -128,7 +129,28 @@ class NodeStatus(_message.Message):
     held_producers: _containers.RepeatedCompositeFieldContainer[HeldProducer]
     health: HealthReport
     is_stopping: bool
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ...) -> None: ...
+    memory: MemoryReport
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ..., memory: _Optional[_Union[MemoryReport, _Mapping]] = ...) -> None: ...
+
+class MemoryReport(_message.Message):
+    __slots__ = ("budget_bytes", "parts", "waiters")
+    BUDGET_BYTES_FIELD_NUMBER: _ClassVar[int]
+    PARTS_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_FIELD_NUMBER: _ClassVar[int]
+    budget_bytes: int
+    parts: _containers.RepeatedCompositeFieldContainer[MemoryPart]
+    waiters: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, budget_bytes: _Optional[int] = ..., parts: _Optional[_Iterable[_Union[MemoryPart, _Mapping]]] = ..., waiters: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class MemoryPart(_message.Message):
+    __slots__ = ("purpose", "held_bytes", "waiting")
+    PURPOSE_FIELD_NUMBER: _ClassVar[int]
+    HELD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FIELD_NUMBER: _ClassVar[int]
+    purpose: str
+    held_bytes: int
+    waiting: int
+    def __init__(self, purpose: _Optional[str] = ..., held_bytes: _Optional[int] = ..., waiting: _Optional[int] = ...) -> None: ...
 
 class HealthReport(_message.Message):
     __slots__ = ("store_fault", "failing_ms", "passing_ms", "is_flooded", "unreached", "epoch", "diagnoses")

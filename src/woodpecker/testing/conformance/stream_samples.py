@@ -11,6 +11,7 @@ from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import PastRebalance
 from woodpecker.streaming.core.cluster.put_budget import Interval, Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
+from woodpecker.streaming.core.memory import MemoryPart, MemoryReport
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
@@ -213,6 +214,9 @@ PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 HELD = HeldProducer(
     client="c", host="h", topic="t", cause="small_batches", requests=5, batch_bytes=9
 )
+MEMORY = MemoryReport(
+    budget_bytes=9, parts=[MemoryPart(purpose="caches", held_bytes=5, waiting=1)], waiters=["w"]
+)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
     frames.WatchStatus(epoch=2, others=[USE], agreed_us=19, bill=BILL),
@@ -232,6 +236,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         quotas=[USE],
         bill=BILL,
         pacing=PACING,
+        memory=MEMORY,
         held_producers=[HELD],
         is_stopping=True,
         traffic=[LogTraffic(pchannel="p0", vcids=[7, 300], bytes_s=[1 << 33, 1])],
@@ -293,6 +298,7 @@ _NODE = requests.NodeInfo(
     waits_for="p0",
     pacing=PACING,
     held_producers=[HELD],
+    memory=MEMORY,
 )
 _PCHANNEL = requests.PchannelInfo(
     pchannel="p0",

@@ -256,6 +256,7 @@ async def a_cluster(
     assert left == [], f"tasks left: {left}"
     for member in cluster.members.values():
         assert member.node._context.budget.size_bytes == 0
+        assert member.node.memory.is_unreserved
 
 
 @asynccontextmanager

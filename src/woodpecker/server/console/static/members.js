@@ -11,6 +11,7 @@ const kindOf = (state) => KINDS[state] ?? "notice";
 
 const name = (each) => html`<${Text} value=${each.name} />`;
 const state = (each) => html`<${State} kind=${kindOf(each.state)}>${each.state}<//>`;
+const held = (purpose) => (each) => bytes(each.memory.held_bytes[purpose] ?? 0);
 
 export function MembersPage() {
   const seen = usePoll("/members", 2000);
@@ -74,6 +75,25 @@ export function MembersPage() {
           ["Reason", (each) => each.why && html`<${Text} value=${each.why} />`],
         ]}
       />
+      ${found.members.some((each) => each.memory) && html`<h2>Memory</h2>
+        <${Table}
+          label="Memory"
+          keyOf=${(each) => each.name}
+          rows=${found.members.filter((each) => each.memory)}
+          columns=${[
+            ["Member", name],
+            ["Budget", (each) => bytes(each.memory.budget_bytes), "number"],
+            ["Caches", held("caches"), "number"],
+            ["Requests", held("requests"), "number"],
+            ["Responses", held("responses"), "number"],
+            ["Large responses", held("large_responses"), "number"],
+            ["Archiving", held("archiving"), "number"],
+            ["Transfers", held("transfers"), "number"],
+            ["Read-ahead", held("read_ahead"), "number"],
+            ["Waiting clients", (each) => count(each.memory.waiting), "number"],
+            ["First in line", (each) => each.memory.waiting > 0 && html`<${Text} value=${each.memory.waiters.join(", ")} />`],
+          ]}
+        />`}
     `}
   `;
 }

@@ -12,6 +12,7 @@ from enum import Enum, auto
 
 from msgspec import Struct
 
+from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.settings import StreamSettings
 
 GENTLE_SHARE = 0.1
@@ -68,7 +69,8 @@ def most_uploads(settings: StreamSettings) -> int:
 
     They take that memory from the tail buffers, and leave them at least half.
     """
-    fitting = settings.tail_bytes // 2 // settings.archive_object_bytes
+    most_bytes = min(settings.tail_bytes // 2, part_bytes(settings.budget_bytes, Purpose.ARCHIVING))
+    fitting = most_bytes // settings.archive_object_bytes
     return min(max(fitting, FEWEST_UPLOADS), MOST_UPLOADS)
 
 

@@ -14,7 +14,7 @@ own position. A transaction is delivered whole, at the position of its commit.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import field
 from typing import Generic, TypeVar
 
@@ -77,6 +77,11 @@ class Delivery(Struct, Generic[Content], frozen=True, kw_only=True):
         """The position after its last message."""
         last = self.position(self.count - 1)
         return Position(last.seq, last.index + 1, last.tick, last.low, last.term)
+
+
+def without_content(pieces: Iterable[Piece[Content]]) -> list[Piece[Content]]:
+    """Return pieces that hold no memory, and have to be read again."""
+    return [Piece(meta=piece.meta, content=None) for piece in pieces]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -151,6 +156,13 @@ class Assembly(Generic[Content]):
             case Trim(before=before) | Cut(before=before):
                 self.skip_below(Position(before))
         return None
+
+    def drop_content(self) -> None:
+        """Free the memory of the open transactions."""
+        for txn in self._open.values():
+            if txn.held_bytes:
+                txn.pieces, txn.held_bytes = without_content(txn.pieces), 0
+        self.held_bytes = 0
 
     def skip_below(self, position: Position) -> None:
         """Deliver nothing below ``position`` from now on."""

@@ -28,6 +28,7 @@ from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.work_frames import Jobs, WorkDown, WorkerEnded, WorkUp
 
 # A worker gets this much at a time, and only while less than this waits in the stream's outbox.
+# Both get smaller when memory is short.
 BURST_BYTES = 2 << 20
 RETRY_MS = 1_000.0
 # New credit waits at most this long for the confirmation that was asked for in the same frame. On a
@@ -343,11 +344,12 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         if seat.credit_timer is not None:
             seat.stop_timer()
         credit = max(0, seat.total - seat.sent)
-        if credit and self._outbox.size_bytes >= BURST_BYTES:
+        burst_bytes = min(BURST_BYTES, self._outbox.memory.portion_bytes)
+        if credit and self._outbox.size_bytes >= burst_bytes:
             self._starve(seat)
             credit = 0
-        seat.left_bytes = BURST_BYTES
-        seat.worker.set_credit(credit, BURST_BYTES)
+        seat.left_bytes = burst_bytes
+        seat.worker.set_credit(credit, burst_bytes)
 
     def _starve(self, seat: _Seat) -> None:
         self._starved[seat.number] = None
@@ -356,8 +358,9 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     async def _feed_starved(self) -> None:
         while True:
             await self._has_starved.wait()
-            await self._outbox.wait_below(BURST_BYTES)
-            if self._outbox.size_bytes >= BURST_BYTES:  # the stream is ending
+            burst_bytes = min(BURST_BYTES, self._outbox.memory.portion_bytes)
+            await self._outbox.wait_below(burst_bytes)
+            if self._outbox.size_bytes >= burst_bytes:  # the stream is ending
                 return
             # One at a time, so that a worker that starves again goes to the back of the line.
             if (number := next(iter(self._starved), None)) is None:

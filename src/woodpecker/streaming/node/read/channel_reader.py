@@ -8,7 +8,7 @@ assembles batches into deliveries. What to send, and when, is left to the caller
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 
 from msgspec import structs
 
@@ -135,17 +135,21 @@ class ChannelReader:
         """
         return self._batches_in(await self._run_at(self.assembly.next_seq))
 
-    async def from_slices(self) -> Sequence[Entry]:
+    async def from_slices(self, admit: Callable[[int], bool]) -> Sequence[Entry]:
         """Read the next block of the archive. Call ``take`` for each of its entries.
+
+        There are none if ``admit`` has refused the size of a large block.
 
         Raises:
             Refused: GONE; OUT_OF_RANGE if the channel's start has passed the reader; MOVED.
             Corrupt: and the other errors of the store.
         """
         sequencer, position = self._serving.sequencer, self.assembly.next
-        entries = (await self._serving.slices.block(self._vcid, Wanted(seq=position.seq))).entries
-        if await self.skip_removed():
+        wanted = Wanted(seq=position.seq)
+        block = await self._serving.slices.try_block(self._vcid, wanted, admit=admit)
+        if block is None or await self.skip_removed():
             return ()
+        entries = block.entries
         archive = sequencer.fold.archives.of(self._vcid)
         if not entries:
             low = read_low(sequencer.fold, self._vcid, sequencer.low)
@@ -181,6 +185,11 @@ class ChannelReader:
         self._move_to(max(start, Position(entry.end_seq)), entry.low)
         self._passed_tick, self._next_offset = entry.last_tick, entry.end_offset
         return start
+
+    def put_back(self, position: Position) -> None:
+        """Go back to a message of the entry that was taken last."""
+        self._move_to(position, position.low)
+        self._newest, self._passed_tick, self._next_offset = None, position.tick - 1, -1
 
     async def skip_unneeded(self) -> bool:
         """Skip the part of the log in which the channel has nothing, and return whether there is one.

@@ -13,6 +13,9 @@ and skips aborted batches. The node does this, so that clients of every version 
 
 A quota on reading pauses a consumer in the same way. It counts the messages that a filter leaves
 out too, because reading them costs as much [C310].
+
+So does a lack of memory. A consumer reserves before it reads, and until the outbox has its messages.
+If it must pause while memory is short, it drops what it has read, and reads that again later [C542].
 """
 
 from __future__ import annotations
@@ -20,6 +23,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable
 from dataclasses import replace
+from functools import partial
+
+from msgspec import structs
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
@@ -27,7 +33,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
-from woodpecker.streaming.core.read.assembly import Delivery
+from woodpecker.streaming.core.read.assembly import Delivery, without_content
 from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import out_of_range
@@ -35,6 +41,7 @@ from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.core.write.admission import gone
+from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
@@ -44,6 +51,7 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     outgoing_of,
     outgoing_of_entry,
 )
+from woodpecker.streaming.node.read.runs import RUN_BYTES
 from woodpecker.streaming.node.read.starts import FROM_FIRST_KEPT, Begin
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
@@ -51,6 +59,10 @@ from woodpecker.streaming.node.serving import Serving
 # A consumer pauses reading the log while this much is waiting in its stream's outbox.
 OUTBOX_BYTES = 1 << 20
 _DECIDED = (Visibility.COMMITTED, Visibility.ABORTED)
+
+
+class _LetGo(Exception):
+    """Leaves the functions that hold a block or a run in memory."""
 
 
 class ServedConsumer:
@@ -111,6 +123,16 @@ class ServedConsumer:
         self._wake = asyncio.Event()
         self._is_turn_scheduled = False
         self._quota = Reader(self._on_quota_turn, program)
+        self._budget = outbox.memory
+        name = partial("a consumer of channel {} in {}".format, wish.vcid, serving.name)
+        self._memory = Reservation(outbox.memory, name, self._continue_soon)
+        # Where the held messages come from, without its content. None stands for the archive.
+        self._source: Delivery[LogBatch] | None = None
+        # The task sends this before it reads on.
+        self._pending: Delivery[LogBatch] | None = None
+        self._charged_bytes = 0  # to the quotas, for the held messages
+        # True from when it lets go of its memory until it may be able to send again.
+        self._is_parked = False
         self.sent = 0
 
     def start(self) -> None:
@@ -132,6 +154,8 @@ class ServedConsumer:
         else:
             seq = slot.meta.seq if slot.meta is not None else self._serving.sequencer.acked
             self._reader.resume_at(slot.number, seq)
+        if self._memory.size_bytes and not self._is_turn_scheduled:
+            self._settle_memory()
 
     def add_credit(self, size_bytes: int) -> None:
         """Accept more credit from the client and continue sending."""
@@ -139,12 +163,17 @@ class ServedConsumer:
         self._resume()
 
     def _resume(self) -> None:
+        self._is_parked = False
         if self._task is not None:
             self._wake.set()
         elif not self._reader.is_at_tail:
             self._turn()
 
     def _on_quota_turn(self) -> None:
+        self._is_parked = False
+        self._continue_soon()
+
+    def _continue_soon(self) -> None:
         if self._task is not None:
             self._wake.set()
         else:
@@ -185,6 +214,8 @@ class ServedConsumer:
         self.is_ended = True
         self._held = self._unpacking = None
         self._quota.close()
+        self._release()
+        self._memory.close()
         if last is not None:
             self._outbox.put(last)
         self._wake.set()
@@ -198,6 +229,51 @@ class ServedConsumer:
         """End the consumer without notifying the client, and wait for its task to stop."""
         self.end(None)
         await cancel_and_wait(self._task)
+
+    # --- memory ---
+
+    def _has_memory(self, size_bytes: int) -> bool:
+        """Return whether it may take in this much. If not, it is resumed at its turn."""
+        if size_bytes + self._outbox.size_bytes <= self._budget.small_bytes or self.is_ended:
+            return True
+        if not (is_granted := self._memory.ask(size_bytes)):
+            self._reader.assembly.drop_content()
+        return is_granted
+
+    def _release(self) -> None:
+        self._budget.unwatch(self._park)
+        self._memory.release()
+
+    def _settle_memory(self) -> None:
+        """In the tail buffer, keep the reservation only for messages that are held."""
+        if self._task is None and not self._memory.is_waiting:
+            if not self._is_holding:
+                self._release()
+            elif not self._budget.is_watched(self._park):
+                self._budget.watch(self._park, lambda: self.sent)
+
+    def _park(self) -> None:
+        self._is_parked = self._held is not None or self._unpacking is None
+        if self._task is not None:
+            self._wake.set()
+        elif self._held is not None:
+            self._put_back()
+            self._read_log(self._pending)
+
+    def _put_back(self) -> None:
+        """Drop all that it has read, and arrange for the held messages to be read again."""
+        held, source, self._held, self._unpacking = self._held, self._source, None, None
+        self._reader.assembly.drop_content()
+        self._release()
+        if held is None:
+            return
+        self._charge(-self._charged_bytes)
+        seq, index = held.seqs[0], held.indexes[0] if held.indexes else 0
+        if source is None:
+            self._reader.put_back(Position(seq, index, held.ticks[0], held.low, held.term))
+        else:
+            skip = index if source.is_txn else seq - source.seq
+            self._pending, self._is_completing = structs.replace(source, skip=skip), True
 
     # --- reading the tail buffer ---
 
@@ -213,7 +289,10 @@ class ServedConsumer:
 
     def _may_take(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
         # Every consumer of the log sees each Grant, which costs no quota.
-        return self._has_credit if slot.vcid == self.vcid else self._credit > 0
+        if slot.vcid != self.vcid:
+            return self._credit > 0
+        content = slot.content
+        return self._has_credit and (content is None or self._has_memory(content.size_bytes))
 
     def _charge(self, size_bytes: int) -> None:
         self._quota.charge(self._serving.read_rates(self.vcid), size_bytes)
@@ -221,6 +300,11 @@ class ServedConsumer:
     def _turn(self) -> None:
         """Send from the tail buffer until the credit, the buffer or the turn runs out."""
         self._is_turn_scheduled = False
+        self._send_from_tail()
+        if self._memory.size_bytes:
+            self._settle_memory()
+
+    def _send_from_tail(self) -> None:
         reader = self._reader
         if self.is_ended or self._task is not None or reader.is_at_tail or not self._send_held():
             return
@@ -232,6 +316,8 @@ class ServedConsumer:
             if self._is_holding:
                 reader.resume_at(slot.number + 1, slot.end)
                 return
+            if self._memory.size_bytes:
+                self._release()
         if reader.slot is None:
             self._read_log(None)
         elif reader.is_at_tail:
@@ -293,15 +379,21 @@ class ServedConsumer:
         try:
             delivery = self._reader.feed(batch)
             if delivery is not None:
-                if delivery.is_joined or any(part.content is None for part in delivery.pieces):
+                if not self._is_ready(delivery):
                     self._is_completing = True
                     self._read_log(delivery)
                     return
-                self._deliver(delivery)
+                self._deliver(delivery, delivery)
         except WoodpeckerError as error:
             self.refuse(refusal_from(error))
             return
         self._after_taking()
+
+    def _is_ready(self, delivery: Delivery[LogBatch]) -> bool:
+        """Return whether a delivery has all its content, and the memory to be sent."""
+        if delivery.is_joined or any(part.content is None for part in delivery.pieces):
+            return False
+        return not delivery.is_txn or self._has_memory(_size_of(delivery))
 
     def _after_taking(self) -> None:
         if self.is_ended or self._is_holding:
@@ -321,9 +413,9 @@ class ServedConsumer:
                 return tick >= self._stop.value - 1
         return False
 
-    def _deliver(self, delivery: Delivery[LogBatch]) -> None:
+    def _deliver(self, delivery: Delivery[LogBatch], source: Delivery[LogBatch]) -> None:
         if rates := self._serving.read_rates(self.vcid):
-            self._quota.charge(rates, sum([piece.meta.size_bytes for piece in delivery.pieces]))
+            self._quota.charge(rates, _size_of(delivery))
         self._hold(
             outgoing_of(
                 delivery,
@@ -333,7 +425,9 @@ class ServedConsumer:
                 marks_nulls=self._marks_nulls,
             )
         )
-        self._send_held()
+        if not self._send_held():
+            self._source = _emptied(source)
+            self._charged_bytes = _size_of(delivery) if rates else 0
 
     def _hold(self, outgoing: OutgoingBatch | Unpacking | None) -> None:
         if outgoing is None or isinstance(outgoing, OutgoingBatch):
@@ -436,43 +530,51 @@ class ServedConsumer:
 
     def _read_log(self, delivery: Delivery[LogBatch] | None) -> None:
         """Start a task that completes ``delivery`` and then reads the log until it can attach."""
-        self._reader.is_at_tail = False
+        self._reader.is_at_tail, self._pending = False, delivery
+        self._budget.unwatch(self._park)
         self._serving.count_reading(1)
         self._task = self._serving.runtime.spawn(
-            self._reading(delivery), f"consumer {self.vcid} reads {self._serving.name}"
+            self._reading(), f"consumer {self.vcid} reads {self._serving.name}"
         )
 
-    async def _reading(self, delivery: Delivery[LogBatch] | None) -> None:
+    async def _reading(self) -> None:
         try:
-            while not await self._catch_up(delivery):
-                delivery = None
+            while not await self._catch_up():
+                pass
         except Refused as error:
             self.refuse(error.refusal)
         except WoodpeckerError as error:
             self.refuse(refusal_from(error))
         finally:
-            self._task = None
+            self._task = self._pending = None
+            self._release()
             self._serving.count_reading(-1)
         self._turn()
 
-    async def _catch_up(self, delivery: Delivery[LogBatch] | None) -> bool:
+    async def _catch_up(self) -> bool:
         """Read until the consumer has attached or ended, or return False to be called again."""
         reader = self._reader
         try:
-            if delivery is not None:
-                await self._complete(delivery)
+            if self._pending is not None and self._memory.is_waiting:
+                self._pending = _emptied(self._pending)
+            while (self._is_parked or self._memory.is_waiting) and not self.is_ended:
+                await self._sleep()
+            if self._pending is not None and not self.is_ended:
+                await self._complete(self._pending)
+                await self._sent_all()
+                self._release()
             while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
-                await self._outbox.wait_below(OUTBOX_BYTES)
-                while not self._has_quota and not self.is_ended:
-                    await self._wait()
+                await self._wait_to_read()
                 if reader.is_in_archive:
                     await self._send_block()
                 elif not await reader.skip_unneeded():
-                    for batch in await reader.from_log():
-                        if not await self._take_read(batch):
-                            break
+                    await self._send_run()
+                if not self._memory.is_waiting:
+                    self._release()
                 self._after_taking()
+        except _LetGo:
+            return False
         except OutOfRange as error:
             self._is_completing = False
             refusal = self._serving.trimmed(reader.assembly.next_seq, error)
@@ -483,6 +585,22 @@ class ServedConsumer:
             self.refuse(refusal if is_there else gone(self.vcid))
         return True
 
+    async def _wait_to_read(self) -> None:
+        """Wait for room in the outbox, for the quotas, and last of all for memory."""
+        if self._outbox.size_bytes >= OUTBOX_BYTES:
+            self._release()
+            await self._outbox.wait_below(OUTBOX_BYTES)
+        while not self._has_quota and not self.is_ended:
+            self._release()
+            await self._sleep()
+        while not self._has_memory(min(RUN_BYTES, self._budget.responses.step_bytes)):
+            await self._sleep()
+
+    async def _send_run(self) -> None:
+        for batch in await self._reader.from_log():
+            if not await self._take_read(batch):
+                break
+
     async def _attach(self) -> bool:
         """Attach to the tail buffer if possible. Raises: Refused: the next batch was removed."""
         if self._is_passed:
@@ -492,13 +610,14 @@ class ServedConsumer:
 
     async def _send_block(self) -> None:
         """Send the next block of the archive, as credit comes in."""
-        for entry in await self._reader.from_slices():
+        for entry in await self._reader.from_slices(self._has_memory):
             while not self._has_credit and not self.is_ended:
                 await self._wait()
             if self.is_ended:
                 return
             start = self._reader.take(entry)
-            self._charge(entry.size_bytes)
+            self._source, self._charged_bytes = None, entry.size_bytes
+            self._charge(self._charged_bytes)
             self._hold(
                 outgoing_of_entry(
                     entry,
@@ -540,16 +659,43 @@ class ServedConsumer:
         return not self.is_ended
 
     async def _wait(self) -> None:
+        """Wait with a block or messages in memory. Raises: _LetGo: others need that memory."""
+        line, size_bytes = self._budget.responses, self._memory.size_bytes
+        # A large message costs too much to read again, unless its client has really stopped.
+        if line.is_short and 0 < size_bytes <= line.step_bytes:
+            self._park()
+        if not self._is_parked:
+            if size_bytes:
+                self._budget.watch(self._park)
+            await self._sleep()
+            self._budget.unwatch(self._park)
+        if self._is_parked and not self.is_ended:
+            self._put_back()
+            raise _LetGo
+
+    async def _sleep(self) -> None:
         self._wake.clear()
         if not self.is_ended:
             await self._wake.wait()
 
     async def _complete(self, delivery: Delivery[LogBatch]) -> None:
         """Read the missing batches of a delivery and send it. Progress waits meanwhile [C31]."""
-        self._is_completing = True
-        delivery = await self._reader.complete(delivery)
+        self._pending, self._is_completing = None, True
+        if not self._has_memory(_size_of(delivery)):
+            self._pending = delivery
+            raise _LetGo
+        whole = await self._reader.complete(delivery)
         self._is_completing = False
-        self._deliver(delivery)
+        if not self.is_ended:
+            self._deliver(whole, delivery)
+
+
+def _size_of(delivery: Delivery[LogBatch]) -> int:
+    return sum([piece.meta.size_bytes for piece in delivery.pieces])
+
+
+def _emptied(delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
+    return structs.replace(delivery, pieces=tuple(without_content(delivery.pieces)))
 
 
 def _stop_of(stop: Stop, serving: Serving) -> Stop:

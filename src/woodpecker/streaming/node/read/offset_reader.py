@@ -7,7 +7,7 @@ transactions and compaction leave gaps between batches, and a batch may have gap
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 from msgspec import Struct, structs
 
@@ -76,6 +76,7 @@ class OffsetReader:
     Attributes:
         next: all offsets below it were returned or hold no message.
         place: where the log is scanned from for ``next``.
+        admit: see ``Slices.try_block``.
     """
 
     def __init__(
@@ -89,6 +90,7 @@ class OffsetReader:
         place: BatchStart = (0, 0),
     ) -> None:
         self.next, self.end, self.place = first, end, place
+        self.admit: Callable[[int], bool] | None = None
         self._serving = serving
         self._fold = serving.sequencer.fold
         self._vcid = vcid
@@ -152,7 +154,7 @@ class OffsetReader:
         slices, wanted = self._serving.slices, Wanted(offset=self.next)
         if time_ms is not None:
             wanted = structs.replace(wanted, time_ms=time_ms)
-        block = await (slices.block if waits else slices.block_if_ready)(self._vcid, wanted)
+        block = await slices.try_block(self._vcid, wanted, waits=waits, admit=self.admit)
         self._skip_removed()
         if block is None:
             return []

@@ -26,6 +26,8 @@ CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may
 PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
 OPEN_READERS = 8
 FETCHES = 8  # the most fetches that run at once
+# Each holds a few blocks, so a log gets only one of both for this much of the node's budget.
+BUDGET_PER_READER_BYTES = 96 << 20
 # An open reader at most this many runs before a wanted seq reads on to it. It has already read
 # ahead, and a new reader would fetch the same bytes again.
 NEAR_RUNS = 4
@@ -106,7 +108,9 @@ class Runs:
         self._fetching: dict[int, asyncio.Task[Run]] = {}
         self.span = ANY_SPAN  # the number of seqs in the most recently read run
         self._readers: OrderedDict[int, Batches] = OrderedDict()  # by the seq they read next
-        self._turns = asyncio.Semaphore(FETCHES)
+        fitting = max(1, budget.memory.limit_bytes // BUDGET_PER_READER_BYTES)
+        self._most_readers = min(OPEN_READERS, fitting)
+        self._turns = asyncio.Semaphore(min(FETCHES, fitting + 1))
         self._trimmed_to = 0
         self._is_closed = False
 
@@ -268,5 +272,5 @@ class Runs:
             await reader.aclose()
             return
         self._readers[end] = reader
-        if len(self._readers) > OPEN_READERS:
+        if len(self._readers) > self._most_readers:
             await self._readers.popitem(last=False)[1].aclose()

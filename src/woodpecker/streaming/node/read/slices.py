@@ -36,12 +36,15 @@ from woodpecker.streaming.node.read.sharing import LARGE_BYTES, SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
 CHUNK_BYTES = 512 << 10
+USUAL_BLOCK_BYTES = 2 << 20  # a reader needs memory of its own for a larger block
 # A request costs as much CPU time as moving a megabyte. So a stream that keeps going asks for several
 # chunks at once, if its share of the memory holds a few such requests.
 WIDTHS, REQUESTS_IN_A_SHARE = (4, 2, 1), 4
 FIRST_WINDOW, WIDEST_WINDOW = 2, 32  # in requests
 AHEAD_CHUNKS = 64  # the most that a stream reads ahead
 REQUESTS = 96  # the most requests that one leader's readers have in flight
+# A request outlives an evicted stream, so a small budget allows fewer.
+BUDGET_PER_REQUEST_BYTES, FEWEST_REQUESTS = 8 << 20, 4
 BUDGET_SHARE = 4  # one leader's streams may use a quarter of the node's budget
 IDLE_MS = 5_000.0  # a stream that was not used for this long makes room for a new one
 FORGET_MS = 30_000.0  # after this long it is dropped in any case
@@ -87,6 +90,7 @@ class _Stream:
     wanted: Wanted
     used_ms: float = 0.0
     is_busy: bool = False
+    admit: Callable[[int], bool] | None = None
     window: int = 0  # the number of requests to read ahead
     planned_window: int = 0  # what it was when ``ranges`` were chosen
     read_bytes: int = 0
@@ -116,7 +120,7 @@ class _Stream:
 
 
 class _NotYet(Exception):
-    """The bytes have not arrived, and the caller does not want to wait."""
+    """The bytes have not arrived, and the caller does not want to wait or has no memory."""
 
 
 class Slices:
@@ -155,7 +159,9 @@ class Slices:
         self._loads: dict[_Range, _Load] = {}
         self._running: dict[asyncio.Task[Buffer], None] = {}
         self._large_blocks, self._large_payloads = SharedLists[Entry](), SharedLists[bytes]()
-        self._turns = asyncio.Semaphore(REQUESTS)
+        fitting = max(FEWEST_REQUESTS, budget.memory.limit_bytes // BUDGET_PER_REQUEST_BYTES)
+        self._most_requests = min(REQUESTS, fitting)
+        self._turns = asyncio.Semaphore(self._most_requests)
         self._is_closed = False
 
     async def block(self, vcid: int, wanted: Wanted) -> Block:
@@ -167,13 +173,9 @@ class Slices:
         Raises: Corrupt, Unavailable; Refused if the leader was replaced; InvalidRequest if the
             format is newer.
         """
-        block = await self._block(vcid, wanted, waits=True)
+        block = await self.try_block(vcid, wanted)
         assert block is not None
         return block
-
-    async def block_if_ready(self, vcid: int, wanted: Wanted) -> Block | None:
-        """Do the same as ``block``, but only start the read and return None if it would wait."""
-        return await self._block(vcid, wanted, waits=False)
 
     async def close(self) -> None:
         """Cancel all requests and drop all streams."""
@@ -195,12 +197,21 @@ class Slices:
 
     # --- finding the block ---
 
-    async def _block(self, vcid: int, wanted: Wanted, *, waits: bool) -> Block | None:
+    async def try_block(
+        self, vcid: int, wanted: Wanted, *, waits: bool = True,
+        admit: Callable[[int], bool] | None = None,
+    ) -> Block | None:  # fmt: skip
+        """Do the same as ``block``, or return None if the caller cannot take the block now.
+
+        Args:
+            waits: whether to wait for the store. Otherwise the read is only started.
+            admit: is asked with the size of a large block whether there is memory for it.
+        """
         self._check_open()
         stream = self._stream_for(vcid, wanted, waits=waits)
         if stream is None:
             return None
-        stream.is_busy = True
+        stream.is_busy, stream.admit = True, admit
         try:
             return await self._search(stream, waits=waits)
         except _NotYet:
@@ -211,7 +222,7 @@ class Slices:
                 self._on_corrupt(error)
             raise
         finally:
-            stream.is_busy = False
+            stream.is_busy, stream.admit = False, None
             if not self._is_closed:
                 # The budget could not evict this stream while it was busy.
                 self._budget.grew(0)
@@ -260,6 +271,8 @@ class Slices:
             stream.wanted = structs.replace(wanted, offset=of.end_offset)
             return None
         info = stream.index[at]
+        if info.raw_bytes > USUAL_BLOCK_BYTES and stream.admit and not stream.admit(info.raw_bytes):
+            raise _NotYet
         if stream.block is not info:
             if info.end_offset == slices[-1].end_offset:
                 self._reading_ahead.discard(stream)
@@ -480,10 +493,13 @@ class Slices:
 
     @property
     def _limit_bytes(self) -> int:
-        return self._budget.limit_bytes // BUDGET_SHARE
+        return self._budget.room_bytes // BUDGET_SHARE
 
     def _has_room(self, more_bytes: int) -> bool:
-        return self.size_bytes + more_bytes < self._limit_bytes and len(self._running) < REQUESTS
+        return (
+            self.size_bytes + more_bytes < self._limit_bytes
+            and len(self._running) < self._most_requests
+        )
 
     def _account(self, by_bytes: int) -> None:
         self.size_bytes += by_bytes

@@ -1,7 +1,7 @@
 """A node's tail buffers, which keep references to the most recently acknowledged batches.
 
-They share one memory budget with the runs that are read for lagging consumers (``runs.py``), and
-with the objects that are on their way into the archive.
+They share the caches' part of the node's memory (``node/memory.py``) with the runs and slices that
+are read for lagging consumers, and lend it to the objects that are on their way into the archive.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from woodpecker.observability.names import Counter, Gauge
 from woodpecker.observability.series import binder_of
 from woodpecker.streaming.core.archive.timing import Buffered
 from woodpecker.streaming.core.batch_meta import BatchMeta
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.core.read.tail_buffer import Slot, TailBuffer
+from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, PackedBatch
 from woodpecker.streaming.node.write.turn import ByField
 
@@ -40,9 +42,19 @@ class Holder(Protocol):
 
 
 class TailBudget:
-    """The memory limit that the tail buffers and cached runs of a node share."""
+    """Keeps all caches of a node within ``limit_bytes``, and within what its budget leaves them.
 
-    def __init__(self, limit_bytes: int, ephemeral_bytes: int, observer: Observer = SILENT) -> None:
+    Attributes:
+        room_bytes: the lower of these two, as of the last ``fit``.
+    """
+
+    def __init__(
+        self,
+        limit_bytes: int,
+        ephemeral_bytes: int,
+        observer: Observer = SILENT,
+        memory: MemoryBudget | None = None,
+    ) -> None:
         self.limit_bytes = limit_bytes
         self.ephemeral_bytes = ephemeral_bytes
         self.size_bytes = 0
@@ -50,6 +62,12 @@ class TailBudget:
         self._show_size = binder_of(observer).gauge_of(Gauge.STREAM_BUFFER_BYTES)
         self._holders: dict[int, Holder] = {}
         self._made = self._lent_bytes = 0
+        self._fit_at_bytes = 0
+        self.memory = memory = memory or MemoryBudget()
+        self.room_bytes = min(limit_bytes, memory.limit_bytes)
+        memory.fit_caches = self.fit
+        memory.meters[Purpose.CACHES].append(lambda: self.size_bytes - self._counted_loan_bytes)
+        memory.meters[Purpose.ARCHIVING].append(lambda: self._lent_bytes)
 
     def open(self, next_seq: int, visible: Callable[[], int]) -> Tail:
         """Create the tail buffer of a log whose acknowledged end is ``next_seq``.
@@ -69,14 +87,21 @@ class TailBudget:
         return self._made
 
     def grew(self, by_bytes: int) -> None:
-        """Account for added bytes. Over the limit, evict from the largest holders first."""
+        """Account for added bytes, and evict if there is no room for them."""
         self.size_bytes += by_bytes
         self._show_size(self.size_bytes)
-        if self.size_bytes <= self.limit_bytes:
+        if self.size_bytes > self._fit_at_bytes:
+            self.fit()
+
+    def fit(self) -> None:
+        """Find out how much room there is now, and evict from the largest holders first [C540]."""
+        self.room_bytes = min(self.limit_bytes, self.memory.cache_bytes + self._counted_loan_bytes)
+        self._fit_at_bytes = min(self.room_bytes, self.size_bytes + self.memory.fit_bytes)
+        if self.size_bytes <= self.room_bytes:
             return
         step_bytes = STEP_BYTES + STEP_HOLDER_BYTES * len(self._holders)
-        excess = self.size_bytes - self.limit_bytes
-        excess += min(step_bytes, self.limit_bytes // EVICT_SHARE)
+        excess = self.size_bytes - self.room_bytes
+        excess += min(step_bytes, self.room_bytes // EVICT_SHARE)
         for holder in sorted(self._holders.values(), key=lambda one: -one.size_bytes):
             excess -= holder.evict(excess)
             if excess <= 0:
@@ -94,10 +119,16 @@ class TailBudget:
 
         Readers keep half of the budget in any case [C434].
         """
-        before = min(self._lent_bytes, self.limit_bytes // 2)
+        before = self._counted_loan_bytes
         self._lent_bytes += more_bytes
-        if change := min(self._lent_bytes, self.limit_bytes // 2) - before:
+        if change := self._counted_loan_bytes - before:
             self.grew(change)
+        elif more_bytes:
+            self.fit()
+
+    @property
+    def _counted_loan_bytes(self) -> int:
+        return min(self._lent_bytes, self.limit_bytes // 2)
 
     def closed(self, number: int) -> None:
         """Unregister a holder, which must already have reported its bytes to ``freed``."""
@@ -130,7 +161,7 @@ class Tail:
 
     def describe(self, end: int) -> Buffered:
         """Say what the buffer holds, given the acknowledged end of its log."""
-        free_bytes = max(0, self._budget.limit_bytes - self._budget.size_bytes)
+        free_bytes = max(0, self._budget.room_bytes - self._budget.size_bytes)
         seqs = range(self._buffer.first, end)
         return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 

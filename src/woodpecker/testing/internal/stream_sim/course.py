@@ -19,9 +19,15 @@ from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.deposing import ask_the_deposed, depose
 from woodpecker.testing.internal.stream_sim.listeners import watch_subscriptions
-from woodpecker.testing.internal.stream_sim.plan import Plan
+from woodpecker.testing.internal.stream_sim.plan import Plan, draw_budget
 from woodpecker.testing.internal.stream_sim.splitting import Splitter, count_splits, layout_of
-from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, serve
+from woodpecker.testing.internal.stream_sim.town import (
+    AGAIN_S,
+    SlotDialer,
+    Town,
+    check_memory,
+    serve,
+)
 from woodpecker.testing.sim.loop import run_after, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
 from woodpecker.testing.sim.result import Result, complaint_text
@@ -45,6 +51,7 @@ def run_course(
 ) -> Result:
     """Run the course that ``make`` returns. ``write`` gets the trace, line by line."""
     result = Result(seed=seed)
+    draw_budget(seed, plan)
     began_s = time.process_time()
     rng = random.Random(f"stream loop {seed}") if plan.interleave else None
     with (
@@ -58,6 +65,7 @@ def run_course(
         course = make(town)
         try:
             loop.run_until_complete(course.run())
+            loop.run_until_complete(check_memory(town))
         except Hang as hang:
             town.fail("S14", str(hang))
         except (Exception, asyncio.CancelledError):  # noqa: BLE001  a bug of drivers or of the simulator

@@ -252,6 +252,13 @@ def draw_splits(seed: int, plan: Plan) -> None:
         plan.old_clients = "".join(letter for letter in "pdrsvw" if rng.random() < 0.5)
 
 
+def draw_budget(seed: int, plan: Plan) -> None:
+    """Give the members of every seventh seed so little memory that their readers wait for it."""
+    if seed % 7 == 3:
+        budget_bytes = random.Random(f"stream budget {seed}").choice((8, 4_000, 40_000))
+        plan.settings = replace(plan.settings, budget_bytes=budget_bytes)
+
+
 def _settings(rng: random.Random) -> StreamSettings:
     return replace(
         DEFAULTS,

@@ -14,6 +14,7 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.transport.memory import MemoryDialer, MemoryNetwork
 from woodpecker.testing.internal.stream_sim.books import Announced, Book
@@ -38,6 +39,7 @@ class Town(World):
         numbers: of messages.
         announced: broadcasts, by the slot that sent them.
         sides: of the nodes' brokers, by machine.
+        budgets: of the nodes that were not killed, by machine.
     """
 
     witness: StreamWitness
@@ -53,6 +55,7 @@ class Town(World):
         self.numbers = count(1)
         self.announced: dict[str, list[Announced]] = {}
         self.sides: dict[str, Side] = {}
+        self.budgets: dict[str, MemoryBudget] = {}
 
     def machine(self, name: str, on_objects: Weather, on_records: Weather) -> Machine:
         assert name not in self.machines, name
@@ -99,6 +102,7 @@ class TownMachine(Machine):
 
     def kill(self) -> None:
         super().kill()
+        self.world.budgets.pop(self.name, None)
         self.world.streams.crash(self.name)
 
 
@@ -173,6 +177,7 @@ async def serve(town: Town, machine: Machine, slot: str) -> None:
             await asyncio.sleep(AGAIN_S)
     ends = [machine.should_end.wait()]
     if member.node is not None:
+        town.budgets[machine.name] = member.node.memory
         ends.append(member.node.lost.wait())
     async with AsyncExitStack() as stack:
         if member.node is not None:
@@ -199,3 +204,16 @@ def check_rest(town: Town, machine: Machine) -> None:
     left = [name for name in machine.runtime.running() if "background" not in name]
     if left:
         town.fail("S13", f"{machine.name} has left, and still runs {left[:5]}")
+
+
+async def check_memory(town: Town) -> None:
+    """S13: once the clients have gone, all that was reserved for them has been returned."""
+    for name, budget in list(town.budgets.items()):
+        # A Fetch may outlive its client by a minute.
+        for _ in range(70):
+            if budget.is_unreserved or town.failures:
+                break
+            await asyncio.sleep(1)
+        else:
+            town.fail("S13", f"{name} has not returned its memory: {budget.report()}")
+        town.coverage["waits for memory"] += next(budget.tickets) - 1

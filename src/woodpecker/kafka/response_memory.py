@@ -1,0 +1,51 @@
+"""Holds memory for the records of one Kafka connection, from before they are read until they are sent."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from woodpecker.streaming.core.memory import Line
+from woodpecker.streaming.node.memory import MemoryBudget, Reservation
+
+
+class ResponseMemory:
+    """A connection builds one response with records at a time, but several may be unsent.
+
+    Attributes:
+        next: The reservation for the response that is being built.
+        unsent: The memory of finished responses.
+    """
+
+    def __init__(self, budget: MemoryBudget, name: Callable[[], str]) -> None:
+        self._budget = budget
+        self._turn = asyncio.Event()
+        self.next = Reservation(budget, name, self._turn.set)
+        self.unsent: list[tuple[Line[Reservation], int]] = []
+
+    async def wait(self, most_ms: float) -> bool:
+        """Return whether ``next`` was granted in time. If not, the client keeps its place in line."""
+        self._turn.clear()
+        if self.next.is_waiting:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(most_ms / 1000):
+                    await self._turn.wait()
+        if not self.next.is_waiting:
+            return True
+        self.next.release()
+        return False
+
+    def finish(self, size_bytes: int) -> None:
+        """Keep the memory of a finished response until ``sent`` is called."""
+        if size_bytes <= self._budget.small_bytes:
+            self.next.release()
+        else:
+            self.next.resize(size_bytes)
+            self.unsent.append(self.next.hand_over())
+
+    def sent(self) -> None:
+        """Return the memory of all finished responses."""
+        while self.unsent:
+            line, cost_bytes = self.unsent.pop()
+            self._budget.add(line, -cost_bytes)

@@ -1,0 +1,251 @@
+"""The one budget of memory of a node and its Kafka port. ``core/memory.py`` has the rules.
+
+Clients' requests and responses take a ``Reservation``. Writers, archiving and transfers never wait
+here: ``server/memory.py`` sizes them to fit their parts, and the budget measures what they hold.
+The caches of ``read/tail.py`` get the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+
+from msgspec import Struct
+
+from woodpecker.streaming.core import memory as rules
+from woodpecker.streaming.core.memory import Line, MemoryPart, MemoryReport, Purpose
+from woodpecker.streaming.settings import DEFAULTS
+
+CHECK_MS = 500
+NAMED_WAITERS, NAME_CHARS = 5, 120
+FIT_STEPS = 256  # caches are fitted again whenever this fraction of the budget has been taken
+
+
+class _Watch(Struct):
+    progress: Callable[[], int | None]
+    unseen_bytes: int
+    seen: int | None = None
+    still_ms: int = 0
+
+
+class MemoryBudget:
+    """Counts what a node holds, and wakes the clients that wait for room. Use it on one event loop.
+
+    Attributes:
+        small_bytes: a connection may hold this much in responses without a reservation.
+        portion_bytes: the most that a response of a queue should have now.
+        meters: for each purpose, functions that return what it holds beside reservations.
+        fit_caches: is called soon after the caches' room may have shrunk.
+        reclaimed: how often a stalled client has lost what it held.
+    """
+
+    def __init__(self, limit_bytes: int = DEFAULTS.budget_bytes) -> None:
+        self.limit_bytes = limit_bytes
+        self.small_bytes = rules.small_bytes(limit_bytes)
+        self.fit_bytes = limit_bytes // FIT_STEPS
+        self._lines: dict[Purpose, Line[Reservation]] = {
+            purpose: Line(rules.part_bytes(limit_bytes, purpose))
+            for purpose in (Purpose.REQUESTS, Purpose.RESPONSES, Purpose.LARGE_RESPONSES)
+        }
+        self.requests, self.responses, self._large = self._lines.values()
+        self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
+        self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
+        self.fit_caches: Callable[[], None] = lambda: None
+        self.tickets = count(1)
+        self.reclaimed = 0
+        self._grown_bytes = 0  # since the caches were last fitted
+        self._watched: dict[Callable[[], None], _Watch] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def cache_bytes(self) -> int:
+        """How much the caches may hold now."""
+        return rules.cache_bytes(self.limit_bytes, sum(map(self._held_bytes, rules.SHARES)))
+
+    @property
+    def is_unreserved(self) -> bool:
+        """Whether no client holds anything, waits or is watched."""
+        lines = self._lines.values()
+        return not self._watched and not any(line.held_bytes or line.waiting for line in lines)
+
+    def report(self) -> MemoryReport:
+        """Say what holds the memory, and who waits for it."""
+        waiting = {purpose: line.waiting for purpose, line in self._lines.items()}
+        parts = [
+            MemoryPart(
+                purpose=one.value,
+                held_bytes=self._held_bytes(one),
+                waiting=len(waiting.get(one, ())),
+            )
+            for one in Purpose
+        ]
+        first = sorted(one for some in waiting.values() for one in some[:NAMED_WAITERS])
+        waiters = [waiter.name()[:NAME_CHARS] for _, _, waiter in first[:NAMED_WAITERS]]
+        return MemoryReport(budget_bytes=self.limit_bytes, parts=parts, waiters=waiters)
+
+    def _held_bytes(self, purpose: Purpose) -> int:
+        held_bytes = self._lines[purpose].held_bytes if purpose in self._lines else 0
+        for meter in self.meters[purpose]:
+            held_bytes += meter()
+        return held_bytes
+
+    def cost_of(self, size_bytes: int) -> tuple[Line[Reservation], int]:
+        """Return the part that pays for a response, and how much it pays."""
+        if size_bytes <= self.responses.step_bytes:
+            return self.responses, size_bytes
+        return self._large, rules.LARGE_COPIES * size_bytes
+
+    def add(self, line: Line[Reservation], by_bytes: int) -> None:
+        """Count memory that was taken or, if negative, returned. Then serve those who wait."""
+        before = line.held_bytes
+        line.held_bytes += by_bytes
+        while (waiter := line.grant()) is not None:
+            waiter.granted()
+        self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
+        self._grown_bytes = max(0, self._grown_bytes + line.held_bytes - before)
+        if self._grown_bytes > self.fit_bytes:
+            self._grown_bytes = 0
+            # The caller may be in the middle of reading a cache.
+            asyncio.get_running_loop().call_soon(self.fit_caches)
+        if line.is_short:
+            self._check_later()
+
+    # --- clients that have stalled [C542] ---
+
+    def watch(
+        self,
+        reclaim: Callable[[], None],
+        progress: Callable[[], int | None] = int,
+        unseen_bytes: int = 0,
+    ) -> None:
+        """Call ``reclaim`` once, if ``progress`` keeps its value for too long while memory is short.
+
+        While that value is None, the client also gets the time to read ``unseen_bytes``.
+        """
+        self._watched[reclaim] = _Watch(progress, unseen_bytes)
+        self._check_later()
+
+    def is_watched(self, reclaim: Callable[[], None]) -> bool:
+        """Return whether ``watch`` is in force for it."""
+        return reclaim in self._watched
+
+    def unwatch(self, reclaim: Callable[[], None]) -> None:
+        """Undo ``watch``. Idempotent."""
+        self._watched.pop(reclaim, None)
+
+    @property
+    def _is_short(self) -> bool:
+        # One large response may exceed its part, which harms nobody until another one waits.
+        return self.responses.is_short or bool(self.requests.waiting or self._large.waiting)
+
+    def _check_later(self) -> None:
+        if self._timer is None and self._watched and self._is_short:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_MS / 1000, self._check)
+
+    def _check(self) -> None:
+        """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""
+        self._timer = None
+        for reclaim, watch in list(self._watched.items()):
+            if self._watched.get(reclaim) is not watch:
+                continue
+            before, watch.seen = watch.seen, watch.progress()
+            watch.still_ms = watch.still_ms + CHECK_MS if watch.seen == before else 0
+            if rules.has_stalled(watch.still_ms, watch.unseen_bytes if watch.seen is None else 0):
+                del self._watched[reclaim]
+                self.reclaimed += 1
+                reclaim()
+        self._check_later()
+
+
+class Reservation:
+    """The memory of one client for its next response, or else for a request. Release it after use.
+
+    Args:
+        name: describes the client to an operator.
+        on_turn: is called when a wait has ended. It must only schedule work.
+
+    Attributes:
+        size_bytes: what it covers or, while it ``is_waiting``, what it has asked for.
+    """
+
+    def __init__(
+        self, budget: MemoryBudget, name: Callable[[], str], on_turn: Callable[[], object],
+        *, is_request: bool = False,
+    ) -> None:  # fmt: skip
+        self.name = name
+        self.size_bytes = 0
+        self.is_waiting = False
+        self._budget = budget
+        self._on_turn = on_turn
+        self._is_request = is_request
+        self._line = budget.responses
+        self._cost_bytes = self._ticket = 0
+
+    def ask(self, size_bytes: int) -> bool:
+        """Return whether it covers this size. If not, it gives up what it had, and waits in line."""
+        if self.is_waiting or size_bytes <= self.size_bytes:
+            return not self.is_waiting
+        budget, old_line, old_bytes = self._budget, self._line, self._cost_bytes
+        line, cost_bytes = (
+            (budget.requests, size_bytes) if self._is_request else budget.cost_of(size_bytes)
+        )
+        self.size_bytes, self._line, self._cost_bytes = size_bytes, line, cost_bytes
+        if line.admits(cost_bytes):
+            budget.add(line, cost_bytes)
+        else:
+            self.is_waiting, self._ticket = True, self._ticket or next(budget.tickets)
+            line.join(self._ticket, cost_bytes, self)
+            budget.add(line, 0)
+        if old_bytes:
+            budget.add(old_line, -old_bytes)
+        return not self.is_waiting
+
+    def grow(self, size_bytes: int) -> bool:
+        """Cover this size if there is memory to spare, and return whether it does. It never waits."""
+        if size_bytes > self.size_bytes:
+            if self._line is not self._budget.responses or size_bytes > self._line.spare_bytes:
+                return False
+            self.resize(size_bytes)
+        return True
+
+    def resize(self, size_bytes: int) -> None:
+        """Stop waiting, and cover the true size of a response that already exists."""
+        if self.is_waiting:
+            self.release()
+        budget, old_line, old_bytes = self._budget, self._line, self._cost_bytes
+        self.size_bytes = self._cost_bytes = size_bytes
+        if old_line is not budget.responses:
+            self._line, self._cost_bytes = budget.cost_of(size_bytes)
+        if self._line is old_line:
+            budget.add(old_line, self._cost_bytes - old_bytes)
+        else:
+            budget.add(self._line, self._cost_bytes)
+            budget.add(old_line, -old_bytes)
+
+    def hand_over(self) -> tuple[Line[Reservation], int]:
+        """Become empty, and leave it to the caller to return the memory with ``MemoryBudget.add``."""
+        held = self._line, self._cost_bytes
+        self._line, self.size_bytes, self._cost_bytes = self._budget.responses, 0, 0
+        if not self.is_waiting:
+            self._ticket = 0 if held[1] else self._ticket
+            return held
+        self.is_waiting = False
+        held[0].leave(self._ticket)
+        return held[0], 0
+
+    def release(self) -> None:
+        """Return the memory. If it was still waiting, its next ``ask`` gets the same place."""
+        if self.size_bytes:
+            line, cost_bytes = self.hand_over()
+            self._budget.add(line, -cost_bytes)
+
+    def close(self) -> None:
+        """Return the memory for good, and drop all that refers to the client."""
+        self.release()
+        self.name, self._on_turn = str, int
+
+    def granted(self) -> None:
+        """End the wait. Only the budget calls this."""
+        self.is_waiting = False
+        self._on_turn()

@@ -1,0 +1,142 @@
+"""When memory is short, responses get smaller, clients wait, and stalled ones are dropped."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, batch, produce_request
+
+from woodpecker.kafka.wire.records_api import (
+    FetchPartition,
+    FetchRequest,
+    FetchTopic,
+    ProduceRequest,
+)
+from woodpecker.streaming import standalone
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.requests import DescribeCluster
+from woodpecker.testing.virtual import on_virtual_time
+
+BUDGET, PARTITIONS = 4 << 20, 8
+BATCH = batch(bytes(100_000))
+
+
+@pytest.fixture(autouse=True)
+def small_budget(monkeypatch):
+    settings = replace(standalone.SETTINGS, budget_bytes=BUDGET)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+
+
+@asynccontextmanager
+async def a_backlog():
+    async with a_service() as service:
+        client = service.connect("reader")
+        await client.create("t", partitions=PARTITIONS)
+        for index in range(PARTITIONS):
+            await client.produce("t", BATCH, index)
+        yield service, client
+    assert service.node.memory.is_unreserved
+
+
+def fetch_of(offset=0, wait_ms=500, min_bytes=1, count=PARTITIONS):
+    partitions = [
+        FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=1 << 20)
+        for index in range(count)
+    ]
+    topics = [FetchTopic(topic="t", partitions=partitions)]
+    return FetchRequest(max_wait_ms=wait_ms, min_bytes=min_bytes, topics=topics)
+
+
+async def fetched_bytes(client, **asked):
+    partitions = (await client.ask(fetch_of(**asked))).responses[0].partitions
+    assert not any(one.error_code for one in partitions)
+    return sum(len(part) for one in partitions for part in one.records or ())
+
+
+async def stalled_crowd(service):
+    """Return clients whose unsent responses take all the memory."""
+    crowd = []
+    while service.node.memory.responses.admits(BUDGET):
+        crowd.append(client := service.connect())
+        client.writelines = lambda _, client=client: client._connection.pause_writing()
+        client.send(fetch_of())
+        await asyncio.sleep(0.01)
+    return crowd
+
+
+@on_virtual_time
+async def test_a_response_is_cut_to_the_budget_but_any_batch_is_served():
+    async with a_backlog() as (_, client):
+        assert len(BATCH) <= await fetched_bytes(client) <= BUDGET // 16
+        await client.produce("t", large := batch(bytes(900_000)))
+        assert await fetched_bytes(client, offset=1) == len(large)
+
+
+@on_virtual_time
+async def test_stalled_clients_are_dropped_only_when_another_waits():
+    async with a_backlog() as (service, client):
+        crowd = await stalled_crowd(service)
+        await asyncio.sleep(10)
+        assert not any(one.is_closed for one in crowd)
+        sizes = [await fetched_bytes(client) for _ in range(10)]
+        assert (sizes[0], sizes[-1] > 0) == (0, True)
+        assert all(one.is_closed for one in crowd)
+
+
+@on_virtual_time
+async def test_slow_readers_stay_and_hold_up_neither_producers_nor_live_consumers():
+    async with a_backlog() as (service, client):
+        crowd, live = await stalled_crowd(service), service.connect()
+        waiting = asyncio.ensure_future(fetched_bytes(client, wait_ms=30_000))
+        for second in range(8):
+            for one in crowd:
+                one.unsent_bytes = 100 - second
+            await live.produce("t", small := batch(b"news"))
+            assert await fetched_bytes(live, offset=1) == (second + 1) * len(small)
+            await asyncio.sleep(1)
+        state = await ask_coordinator(service.native.environment, DescribeCluster(), "ask")
+        assert list(state.nodes[0].memory.waiters) == ["Kafka client 'reader' at 127.0.0.1"]
+        crowd[0]._connection.resume_writing()
+        assert await waiting
+        assert not any(one.is_closed for one in crowd)
+
+
+@on_virtual_time
+async def test_long_polls_respond_early_with_what_they_hold():
+    async with a_backlog() as (service, client):
+        asked = {"wait_ms": 60_000, "min_bytes": 1 << 20, "count": 1}
+        polls = asyncio.gather(*(fetched_bytes(service.connect(), **asked) for _ in range(4)))
+        await asyncio.sleep(1)
+        assert await fetched_bytes(client, wait_ms=10_000)
+        assert await polls == [len(BATCH)] * 4
+
+
+@on_virtual_time
+async def test_a_large_request_waits_until_an_abandoned_one_is_dropped():
+    async with a_backlog() as (service, client):
+        frame = client.frame(produce_request("t", batch(bytes(900_000))))
+        silent = service.connect()
+        silent.send_bytes(frame[:1000])
+        client.send_bytes(frame[:1000])
+        assert (silent.is_read, client.is_read) == (True, False)
+        await asyncio.sleep(5)
+        assert (silent.is_closed, client.is_read) == (True, True)
+        client.send_bytes(frame[1000:])
+        answer = await client.answer(ProduceRequest)
+        assert not answer.responses[0].partition_responses[0].error_code
+
+
+@on_virtual_time
+async def test_readers_of_a_native_message_that_exceeds_the_budget_take_turns():
+    async with a_backlog() as (service, _):
+        channel = (await service.native.open_channel("t")).partition(0)
+        async with channel.producer() as producer:
+            await producer.send(bytes(BUDGET + 1))
+        # The second time, it comes from the archive.
+        for age_s in (0, 200):
+            await asyncio.sleep(age_s)
+            readers = [fetched_bytes(service.connect(), offset=1, count=1) for _ in range(3)]
+            assert min(await asyncio.gather(*readers)) > BUDGET

@@ -1,0 +1,74 @@
+"""Native consumers share a small budget of memory, and lose nothing when they must give it up."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import create_autospec
+
+import pytest
+from tests.unit.streaming.node.kit import consume, one_node, produce
+from tests.unit.streaming.node.test_archive_reading import archive_all, shared_log
+
+from woodpecker.streaming import frames
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.memory import Reservation
+from woodpecker.streaming.node.read.consumer import ServedConsumer
+from woodpecker.testing.virtual import on_virtual_time
+
+PAYLOADS = [b"%200d" % number for number in range(12)]
+
+
+@pytest.mark.parametrize("source", ["tail", "log", "archive"])
+@pytest.mark.parametrize("is_txn", [False, True])
+@on_virtual_time
+async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypatch, source, is_txn):
+    put_back = create_autospec(ServedConsumer._put_back, side_effect=ServedConsumer._put_back)
+    monkeypatch.setattr(ServedConsumer, "_put_back", put_back)
+    sizes = {"budget_bytes": 64_000, "tail_bytes": 1 << 20 if source == "tail" else 1}
+    async with shared_log(**sizes) as (cluster, member, producing, _):
+        for first in (0, 6):
+            txn = {"txn_number": 0, "begin": not first, "commit": bool(first)} if is_txn else {}
+            await producing.put(*PAYLOADS[first : first + 6], **txn)
+        if source == "archive":
+            await archive_all(member)
+        paused = [
+            await consume(cluster, member, gives_credit=False, credit_bytes=600) for _ in range(6)
+        ]
+        reader = await consume(cluster, member)
+        assert await reader.until(len(PAYLOADS)) == PAYLOADS
+        assert put_back.called
+        for one in paused:
+            one.gives_credit = True
+            await one.stream.send(frames.Credit(consumer=1, size_bytes=600))
+        for one in [*paused, reader]:
+            await one.until(len(PAYLOADS))
+            assert one.got == reader.got
+            await one.close()
+
+
+@on_virtual_time
+async def test_a_stream_that_is_not_read_is_cut_when_others_need_its_memory():
+    async with one_node(budget_bytes=64_000) as (cluster, member):
+        producing = await produce(cluster, member)
+        deaf, reader = await consume(cluster, member), await consume(cluster, member)
+        deaf.task.cancel()
+        for _ in range(100):
+            await producing.put(bytes(1_000))
+        await reader.until(100)
+        with pytest.raises(Refused):
+            await deaf.stream.receive()
+        await reader.close()
+
+
+@on_virtual_time
+async def test_caches_shrink_before_anybody_waits():
+    async with one_node(budget_bytes=64_000) as (cluster, member):
+        producing = await produce(cluster, member)
+        for _ in range(20):
+            await producing.put(bytes(4_000))
+        assert 50_000 < member.leader.tail.size_bytes <= 64_000
+        reservation = Reservation(member.node.memory, str, int)
+        assert reservation.ask(10_000)
+        await asyncio.sleep(0.01)
+        assert 20_000 < member.leader.tail.size_bytes <= 34_000
+        reservation.release()
