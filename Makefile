@@ -129,7 +129,7 @@ installed: $(DEV)
 sim: $(DEV)
 	@$(BIN)/python -m tests.simulation --jobs $(CORES)
 
-FAULTS := $(BIN)/python -m woodpecker.testing.faults
+FAULTS := $(BIN)/python -m tests.faults
 
 kill: $(DEV)
 	@$(FAULTS) kill --store file --kills $(KILLS)
@@ -139,6 +139,7 @@ kill: $(DEV)
 	@$(FAULTS) node-loss
 	@$(FAULTS) streaming
 	@$(FAULTS) members
+	@$(FAULTS) crash --heavy
 	@$(FAULTS) archive
 	@$(FAULTS) archive --mode object
 	@$(FAULTS) transactions --strikes 100

@@ -31,14 +31,23 @@ RELEASE_ONLY = {
 # These are among the longest, and CI has a cheaper test with the same kind of fault or client.
 TOO_COSTLY = {
     "test_a_cluster_on_nfs_loses_nothing_and_its_backup_is_whole",
+    "test_a_cluster_grows_changes_its_mode_and_loses_members",
+    "test_a_member_and_a_worker_are_killed",
     "test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares",
     "test_an_uneven_cluster_with_many_logs_is_left_alone_until_its_level_is_raised",
+    "test_clean_exits_on_nodes",
+    "test_everything_crashes_under_a_heavy_load",
     "test_everything_is_lost_once",
+    "test_fight_on_nodes",
     "test_javas_client_of_version_3",
     "test_kafkajs_reads_a_compacted_topic",
+    "test_kills_during_archiving_and_compaction",
     "test_kills_with_workers_in_python_and_java",
     "test_no_append_fails_when_nodes_are_lost",
+    "test_outages_of_the_object_store",
+    "test_partitions",
     "test_separate_roles_become_members_and_go_back_under_load",
+    "test_sleeping_writers_on_nodes",
     "test_two_tenants_do_not_meet",
 }
 

@@ -9,7 +9,7 @@ from woodpecker.testing.internal.rig.command import main
 
 # Importing a module registers its scenarios.
 MODULES = [
-    "woodpecker.testing.internal.faults.service_runs",
+    "woodpecker.testing.internal.faults.__main__",
     "tests.faults.partial.scenarios",
     "tests.faults.scaling",
     "tests.faults.upgrades.members",

@@ -36,22 +36,26 @@ async def test_no_append_fails_when_nodes_are_lost(tmp_path: Path) -> None:
     assert report.counts["kills of nodes"] == 7
 
 
-async def test_fight(tmp_path: Path) -> None:
+@pytest.mark.slow
+async def test_fight_on_nodes(tmp_path: Path) -> None:
     report = await fight(tmp_path, kind="quorum", seconds=10, seed=2, command=AGAIN)
     assert_good(report)
     assert report.counts["take-overs"] > 2
 
 
-async def test_sleeping_writers(tmp_path: Path) -> None:
+@pytest.mark.slow
+async def test_sleeping_writers_on_nodes(tmp_path: Path) -> None:
     assert_good(await paused(tmp_path, kind="quorum", times=4, seed=3, command=AGAIN))
 
 
-async def test_clean_exits(tmp_path: Path) -> None:
+@pytest.mark.slow
+async def test_clean_exits_on_nodes(tmp_path: Path) -> None:
     report = await clean_exit(tmp_path, kind="quorum", times=2, seed=0, command=AGAIN)
     assert_good(report)
     assert report.counts["entries found"] == 2
 
 
+@pytest.mark.slow
 def test_partitions(tmp_path: Path) -> None:
     """In a process of its own: it has to enter a network before it has threads."""
     reason = why_not()

@@ -51,7 +51,7 @@ async def test_kills(tmp_path: Path, kind: str) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    ("kind", "least"), [("file", 20), ("object", 5)]
+    ("kind", "least"), [("file", 20), pytest.param("object", 5, marks=pytest.mark.slow)]
 )  # losers wait at SeaweedFS
 async def test_fight(tmp_path: Path, kind: str, least: int) -> None:
     report = await fight(
@@ -70,6 +70,7 @@ async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="", times=11, seed=4, command=AGAIN)
     assert_good(report)
@@ -85,7 +86,7 @@ async def test_outages_of_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", ["file", "object"])
+@pytest.mark.parametrize("kind", ["file", pytest.param("object", marks=pytest.mark.slow)])
 async def test_clean_exits(tmp_path: Path, kind: str) -> None:
     report = await clean_exit(tmp_path, kind=kind, times=10, seed=0, command=AGAIN)
     assert_good(report)

@@ -1,10 +1,11 @@
-"""Bugs planted in the writers' processes: each must be found, or the runs prove nothing."""
+"""Bugs planted in real processes: each must be found, or the runs prove nothing."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
+from tests.faults.kit import play
 
 from woodpecker.testing.internal.faults.kill import kill_loop
 from woodpecker.testing.internal.faults.paused import paused
@@ -30,3 +31,16 @@ async def test_a_writer_that_goes_on_after_the_fence_is_found(tmp_path: Path) ->
         tmp_path, kind="file", times=40, seed=1, command="", mutant="ignore_the_fence"
     )
     assert {"I1", "I4"} & {violation.rule for violation in report.violations}
+
+
+@pytest.mark.parametrize(
+    ("line", "mutant", "rule"),
+    [
+        ("crash --members 1 --kills 1", "kafka_shows_aborted_batches", "aborted"),
+        ("crash --members 1 --kills 3 --heavy", "kafka_compaction_keeps_the_oldest", "loss"),
+        ("queues --seconds 0 --workers 3 --ordered key", "queue_ignores_keys", "delivery order"),
+    ],
+)
+def test_a_planted_bug_is_found(tmp_path, line, mutant, rule):
+    report = play(f"{line} --mutant {mutant}", tmp_path, code=1)
+    assert rule in {violation.rule for violation in report.violations}, str(report)

@@ -1,5 +1,5 @@
-// A worker of the run `queues` that uses Kafka's share consumer: ShareWorker BROKERS HISTORY.
-// It treats jobs and writes the history as queue_worker.py does, and logs in with WOODPECKER_KEY.
+// A worker of the run `queues` that uses Kafka's share consumer: ShareWorker BROKERS HISTORY KEY.
+// It treats jobs and writes the history as `work` in rig/native_clients.py does.
 
 import java.io.FileOutputStream;
 import java.io.IOException;
@@ -18,12 +18,12 @@ public class ShareWorker {
     static final String NAME = "java-" + UUID.randomUUID();
     static FileOutputStream history;
 
-    static void note(String event, String numbers) throws IOException {
-        history.write((event + " " + NAME + " " + numbers + "\n").getBytes());
+    static void note(String format, Object... values) throws IOException {
+        history.write(("\t[" + String.format(format, values).replace('\'', '"') + "]\n").getBytes());
     }
 
-    static Properties settings(String brokers) {
-        String[] login = System.getenv("WOODPECKER_KEY").split(":", 2);
+    static Properties settings(String brokers, String key) {
+        String[] login = key.split(":", 2);
         Properties settings = new Properties();
         settings.put("bootstrap.servers", brokers);
         settings.put("group.id", "jobs.workers");
@@ -52,26 +52,29 @@ public class ShareWorker {
 
     public static void main(String[] words) throws Exception {
         history = new FileOutputStream(words[1], true);
-        note("started", "");
+        note("'opened', '%s'", NAME);
         var text = new StringDeserializer();
-        var consumer = new KafkaShareConsumer<String, String>(settings(words[0]), text, text);
+        var consumer = new KafkaShareConsumer<String, String>(settings(words[0], words[2]), text, text);
         consumer.subscribe(List.of("jobs"));
         while (true) {
             Map<Integer, String> doneByPartition = new HashMap<>();
             for (ConsumerRecord<String, String> record : consumer.poll(Duration.ofSeconds(1))) {
                 String[] job = record.value().split(" ");
-                note("began", job[0]);
+                note("'got', 'jobs', 'jobs.workers', '%s', %s, %s, '%s'",
+                    NAME, record.partition(), record.offset(), job[0]);
+                note("'progress', 'queue', 'jobs.workers jobs %s', %s, %s",
+                    record.partition(), job[2], System.nanoTime() / 1e9);
                 AcknowledgeType outcome = run(job[1], record.deliveryCount().orElseThrow());
                 if (outcome == AcknowledgeType.ACCEPT) {
-                    note("done", job[0]);
-                    doneByPartition.merge(record.partition(), job[0], (a, b) -> a + " " + b);
+                    note("'done', '%s'", job[0]);
+                    doneByPartition.merge(record.partition(), job[0], (a, b) -> a + "', '" + b);
                 }
                 consumer.acknowledge(record, outcome);
             }
             for (var result : consumer.commitSync().entrySet()) {
                 String done = doneByPartition.get(result.getKey().partition());
                 if (done != null && result.getValue().isEmpty()) {
-                    note("confirmed", done);
+                    note("'confirmed', 'jobs', 'jobs.workers', '%s'", done);
                 }
             }
         }

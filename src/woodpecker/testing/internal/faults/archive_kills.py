@@ -8,18 +8,10 @@ that nothing names.
 
 from __future__ import annotations
 
-import asyncio
-import random
 import re
-import shutil
-import time
 from collections.abc import Collection, Sequence
-from pathlib import Path
-
-import aiohttp
 
 import woodpecker as wp
-from woodpecker.app.streaming import connect
 from woodpecker.codec import keys
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
@@ -31,112 +23,60 @@ from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep import checkpoints
 from woodpecker.streaming.requests.splits import Portion, SplitLog
-from woodpecker.testing.internal.faults.archive_load import (
-    EXPIRING,
-    NAMES,
-    PARTITIONS,
-    STATE,
-    TRIMMED,
-    ArchiveLoad,
-    by_key,
-)
 from woodpecker.testing.internal.faults.leftovers import leftovers
-from woodpecker.testing.internal.faults.members import JOURNAL, environment
-from woodpecker.testing.internal.rig.report import Report, say
-from woodpecker.testing.servers.member import MemberNode
-from woodpecker.testing.servers.process import Host
+from woodpecker.testing.internal.rig.cluster import BUSY, Cluster, Member
+from woodpecker.testing.internal.rig.command import flag, scenario
+from woodpecker.testing.internal.rig.history import TOMBSTONE
+from woodpecker.testing.internal.rig.load import Load, record_of
+from woodpecker.testing.internal.rig.plan import ALL, EXPIRING, STATE, TRIMMED
+from woodpecker.testing.internal.rig.run import Run
 
 SETTINGS = {
-    "archive_interval_ms": 1000,
+    **BUSY,
     # With so little memory, rounds begin early, and wait side by side for their records [C435].
     "tail_bytes": 192 << 10,
     "archive_min_age_ms": 6000,
     "archive_object_bytes": 32 << 10,
     "archive_block_bytes": 4 << 10,
     "archive_slice_bytes": 256 << 10,
-    "checkpoint_age_ms": 1000,
-    "free_interval_ms": 500,
-    "free_patience_ms": 1000,
-    "sweep_interval_ms": 5000,
-    "session_ttl_ms": 3000,
-    "beat_ms": 1000,
 }
 # The index of offsets and the notes of a split are found by their names, without any record.
 UNNAMED = "offsets/", "needs/", "origin"
-MORE = 300  # messages that must be acknowledged between two kills
-PATIENCE_S, POLL_S = 120.0, 0.5
+NEWEST = 20  # about as many of a partition's messages are not recorded in the archive yet
 ROUNDS = re.compile(
     r'^woodpecker_stream_archive_rounds\{.*pchannel="([^"]+)".*\} (\d+)', re.MULTILINE
 )
 
 
-async def archive_kills(
-    directory: Path, *, kills: int, mode: str, seed: int, command: str
-) -> Report:
-    """Run three members on a directory, with logs of the given mode."""
-    report = Report(title="kills during archiving and compaction", seed=seed, command=command)
-    began_s, url = time.monotonic(), str(directory / "store")
-    members = [
-        MemberNode(
-            f"member-{number}",
-            directory,
-            store=url,
-            host=Host(address=f"127.0.0.{number}", is_tied=True),
-            serves_kafka=True,
-        )
-        for number in (1, 2, 3)
-    ]
-    shortened = ",".join(f"{name}={value}" for name, value in SETTINGS.items())
-    with environment({**JOURNAL, "WOODPECKER_TEST_SETTINGS": shortened}):
-        try:
-            await asyncio.gather(*map(_start, members))
-            async with wp.connect(url, background=False) as store:
-                await _run(report, members, store, kills=kills, mode=mode)
-        finally:
-            await asyncio.gather(*(member.kill() for member in members))
-            for member in members:
-                shutil.rmtree(member.disk, ignore_errors=True)
-    for member in members:
-        if "Traceback" in member.log_file.read_text():
-            report.fail("errors", f"{member.log_file} has a traceback")
-    report.seconds = time.monotonic() - began_s
-    return report
-
-
-async def _run(
-    report: Report, members: Sequence[MemberNode], store: wp.Client, *, kills: int, mode: str
-) -> None:
-    rng = random.Random(report.seed)
+@scenario(
+    flag("--kills", 20),
+    flag("--mode", "quorum", choices=("file", "object", "quorum")),
+    name="archive",
+)
+async def archive_kills(run: Run, kills: int, mode: str) -> None:
+    """Kill, trim and split while several rounds of archiving are in flight. It is always heavy."""
+    run.is_heavy = True
+    cluster = await Cluster(run, settings=SETTINGS).start(3)
+    load = await cluster.load(
+        clients=(*ALL, "retention"), rate=9, burst=3, pace_s=0.8, sizes=(500, 5000)
+    )
+    client = await run.stack.enter_async_context(load.connect())
+    store = await run.stack.enter_async_context(wp.connect(cluster.store, background=False))
     records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-    async with connect([one.channels for one in members], timeout_s=PATIENCE_S) as client:
-        load = ArchiveLoad(client, [one.kafka for one in members], rng)
-        await load.create()
-        strikes = _Strikes(report, members, client, rng)
-        for log in (await _logs(records, store)).values():
-            await log.alter(mode=mode)
-        async with asyncio.TaskGroup() as sending:
-            sending.create_task(load.send_natively())
-            sending.create_task(load.send_by_kafka())
-            for number in range(kills):
-                await _progress(load)
-                await asyncio.sleep(rng.uniform(0, 2))
-                await strikes.trim(load)
-                if number == kills // 2:
-                    await strikes.split()
-                victim = await strikes.kill()
-                say(f"  kill {number + 1}, {victim.name}: {load.acked} native messages so far")
-            await _progress(load)
-            load.is_ending = True
-        logs = await _logs(records, store)
-        until_s = time.monotonic() + PATIENCE_S
-        while left := await _unfinished(load, records, store, logs):
-            if time.monotonic() > until_s:
-                break
-            await asyncio.sleep(POLL_S)
-        for text in left:
-            report.fail("I9", text)
-        await load.judge(report)
-    report.counts["logs"] = len(logs)
+    for log in (await _logs(records, store)).values():
+        await log.alter(mode=mode)
+    strikes = _Strikes(run, cluster.members, load, client)
+    for number in range(kills):
+        async with run.fault("kills"):
+            await strikes.trim()
+            if number == kills // 2:
+                await strikes.split()
+            await strikes.kill()
+    await load.finish()
+    logs = await _logs(records, store)
+    await run.until_none(lambda: _unfinished(load, records, store, logs), "I9 is broken", poll_s=1)
+    await load.check()
+    run.report.counts["logs"] = len(logs)
     for log in logs.values():
         await log.verify()
 
@@ -145,58 +85,55 @@ class _Strikes:
     """Strikes logs while they have several rounds in flight, and fails the run if they never do."""
 
     def __init__(
-        self, report: Report, members: Sequence[MemberNode], client: StreamingClient,
-        rng: random.Random,
-    ) -> None:  # fmt: skip
-        self._report = report
-        self._members = members
-        self._client = client
-        self._rng = rng
+        self, run: Run, members: Sequence[Member], load: Load, client: StreamingClient
+    ) -> None:
+        self._run, self._rng = run, run.rng
+        self._members, self._load, self._client = members, load, client
 
-    async def trim(self, load: ArchiveLoad) -> None:
-        """Trim one partition."""
-        _, partitions = await self._target("trims", [TRIMMED])
-        await load.trim(self._rng.choice(partitions), self._report)
+    async def trim(self) -> None:
+        """Trim one partition among its newest messages, and note what that removes."""
+        partition = self._rng.choice((await self._target([TRIMMED]))[1])
+        messages = [one async for one in partition.consume(end="tail")]
+        trimmed = await partition.trim(self._rng.choice(messages[-NEWEST:]).position)
+        for one in messages:
+            if one.position < trimmed.position:
+                self._load.history.note("trimmed", TRIMMED, one.partition_number, *record_of(one))
+        self._run.struck("trims")
 
     async def split(self) -> None:
         """Give half of a log's partitions to a new log on another member."""
-        leader, partitions = await self._target("splits", NAMES)
+        leader, partitions = await self._target(self._load.plan.topics)
         parent, moving = partitions[0].pchannel, self._rng.sample(partitions, len(partitions) // 2)
         heir = self._rng.choice([one for one in self._members if one is not leader])
-        portions = [Portion(node=heir.node, slots=sorted(slot_of(one.vcid) for one in moving))]
+        portions = [Portion(node=heir.name, slots=sorted(slot_of(one.vcid) for one in moving))]
         await ask_owner(
             self._client.environment,
             parent,
             lambda owner: SplitLog(pchannel=parent, term=owner.term, portions=portions),
             f"split of log {parent}",
         )
+        self._run.struck("splits")
 
-    async def kill(self) -> MemberNode:
-        """Kill a leader, start it again, and return it."""
-        victim, _ = await self._target("kills", NAMES)
+    async def kill(self) -> None:
+        victim, _ = await self._target(self._load.plan.topics)
         await victim.kill()
-        await _start(victim)
-        return victim
+        await victim.start()
 
-    async def _target(self, what: str, names: Collection[str]) -> tuple[MemberNode, list[Channel]]:
+    async def _target(self, names: Collection[str]) -> tuple[Member, list[Channel]]:
         """Wait for a log whose rounds overlap. Return its leader, and its part of these channels."""
         channels = [await self._client.open_channel(name) for name in names]
-        partitions = [one.partition(number) for one in channels for number in range(PARTITIONS)]
-        until_s = time.monotonic() + PATIENCE_S
-        while time.monotonic() < until_s:
+        partitions = [one.partition(number) for one in channels for number in range(one.partitions)]
+        targets: list[tuple[Member, list[Channel]]] = []
+
+        async def is_found() -> bool:
             member = self._rng.choice(self._members)
-            for pchannel, rounds in await _rounds_of(member):
-                if rounds > 1 and (found := [p for p in partitions if p.pchannel == pchannel]):
-                    self._report.counts[what] += 1
-                    self._report.counts[f"rounds in flight at {what}"] += rounds
-                    return member, found
-            await asyncio.sleep(POLL_S / 5)
-        raise TimeoutError(f"no log had several rounds in flight, so {what} would prove nothing")
+            for log, rounds in ROUNDS.findall(await member.page("metrics") or ""):
+                if int(rounds) > 1 and (found := [p for p in partitions if p.pchannel == log]):
+                    targets.append((member, found))
+            return bool(targets)
 
-
-async def _rounds_of(member: MemberNode) -> list[tuple[str, int]]:
-    async with aiohttp.request("GET", f"http://{member.http}/metrics") as reply:
-        return [(name, int(rounds)) for name, rounds in ROUNDS.findall(await reply.text())]
+        await self._run.until(is_found, "a log has several rounds in flight")
+        return targets[0]
 
 
 async def _logs(records: StreamRecords, store: wp.Client) -> dict[str, wp.Log]:
@@ -204,29 +141,16 @@ async def _logs(records: StreamRecords, store: wp.Client) -> dict[str, wp.Log]:
     return {one.record.name: await store.open_log(one.record.log) for one in found}
 
 
-async def _start(member: MemberNode) -> None:
-    member.spawn()
-    await member.wait_ready()
-
-
-async def _progress(load: ArchiveLoad) -> None:
-    goal = load.acked + MORE
-    async with asyncio.timeout(PATIENCE_S):
-        while load.acked < goal:  # noqa: ASYNC110  a counter is simpler than an event here
-            await asyncio.sleep(POLL_S / 5)
-
-
 async def _unfinished(
-    load: ArchiveLoad, records: StreamRecords, store: wp.Client, logs: dict[str, wp.Log]
+    load: Load, records: StreamRecords, store: wp.Client, logs: dict[str, wp.Log]
 ) -> list[str]:
     """Say what has not been freed yet, or is missing."""
     found = []
     try:
-        found += [
-            f"{name} is not fully compacted or expired"
-            for name in (STATE, EXPIRING)
-            if by_key(await load.read(name)) != load.expected(name)
-        ]
+        for (topic, _), left in (await load.read([STATE, EXPIRING])).native.items():
+            live = {one.key for one in left if topic == STATE and one.name != TOMBSTONE}
+            if len(left) > len(live):
+                found.append(f"{topic} is not fully compacted or expired")
         # After a split, a log also stores objects that only its child names.
         named = {pchannel: set[str]() for pchannel in logs}
         for pchannel, log in logs.items():

@@ -180,6 +180,7 @@ async def many(
             say(f"  {report.details}")
             if not life:
                 await server.kill()
+                report.counts["kills"] += 1
                 for member in members:
                     await member.leave()
                 server.spawn()

@@ -7,7 +7,6 @@ appends wait, and go on as soon as a quorum is there again. Nothing acknowledged
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections import Counter
 from dataclasses import asdict
@@ -173,9 +172,3 @@ def _table(load: Load, facts: dict[str, Any]) -> str:
         )
     lines += [f"  {name}: {value}" for name, value in facts.items() if " after s" in name]
     return "\n".join(lines)
-
-
-def as_json(report: Report) -> str:
-    """One line."""
-    broken = [str(violation) for violation in report.violations]
-    return json.dumps({**report.details, "broken": broken})

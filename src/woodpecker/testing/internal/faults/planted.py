@@ -6,20 +6,23 @@ import runpy
 import sys
 
 from woodpecker.host.children import WOODPECKER
-from woodpecker.testing.internal.faults.mutants import NODE_MUTANTS
+from woodpecker.testing.internal.faults.mutants import MUTANTS, NODE_MUTANTS
+from woodpecker.testing.sim.mutants import planted
 
 
-def program(mutant: str) -> tuple[str, ...]:
-    """What nodes run: as they are, or with a bug, if it is one of nodes."""
-    if mutant not in NODE_MUTANTS:
+def program(mutant: str | None) -> tuple[str, ...]:
+    """Return what servers run: with a bug of nodes or of the simulators, but not one of writers."""
+    if not mutant or mutant in MUTANTS:
         return WOODPECKER
     return (sys.executable, "-m", "woodpecker.testing.internal.faults.planted", mutant)
 
 
 def main() -> None:
     """Plant it, then be ``woodpecker``."""
-    NODE_MUTANTS[sys.argv.pop(1)]()
-    runpy.run_module("woodpecker", run_name="__main__")
+    if (name := sys.argv.pop(1)) in NODE_MUTANTS:
+        NODE_MUTANTS[name]()
+    with planted("" if name in NODE_MUTANTS else name):
+        runpy.run_module("woodpecker", run_name="__main__")
 
 
 if __name__ == "__main__":

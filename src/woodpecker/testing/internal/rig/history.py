@@ -12,6 +12,7 @@ the response. The load writes these rows:
     confirmed TOPIC READER NAME...      trimmed TOPIC PARTITION OFFSET NAME KEY
     progress CLIENT LANE BEGAN ENDED    error CLIENT TEXT
     writers ended                       drained
+    stalled CLIENT
 
 A life is one opening of a reader. A lane is a part of a client that can get stuck on its own, such
 as a partition. "confirmed" means that a reader's acknowledgements are durable, and "drained" that

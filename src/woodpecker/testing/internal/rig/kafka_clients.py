@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import itertools
+import os
 import random
+import signal
+import threading
 import time
 import traceback
 from collections import defaultdict
-from collections.abc import Callable, Collection
-from contextlib import closing, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from confluent_kafka import (
@@ -40,6 +43,7 @@ POLL_S, GATHER_S, BACKLOG_S, REJOIN_FACTOR = 0.5, 0.2, 20, 20
 LEDGER_TIMEOUT_MS = 900_000
 # Copiers are paused for both less and more than these two.
 COPIER_SESSION_MS, COPIER_TIMEOUT_MS = 6_000, 10_000
+STALLED_S = 25
 
 
 def _consumer(plan: Plan, group: str, more: dict[str, Any] | None = None) -> Any:
@@ -201,6 +205,25 @@ def copy(client: Client, name: str) -> None:
             traceback.print_exc()
 
 
+@contextmanager
+def _killed_if_stalled(client: Client) -> Iterator[None]:
+    """Kill the process if the block hangs, as a supervisor would, and note that.
+
+    librdkafka can wait for a group's dead coordinator for good, whatever its timeout (its issue 5511).
+    """
+
+    def kill() -> None:
+        client.history.note("stalled", client.name)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    timer = threading.Timer(STALLED_S, kill)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 def _copy(client: Client, producer: Any, consumer: Any) -> None:
     inputs, membership, numbers = list[Any](), None, itertools.count(1)
     writers = [Writer(client, client.name, topic) for topic in COPIES]
@@ -219,7 +242,8 @@ def _copy(client: Client, producer: Any, consumer: Any) -> None:
         producer.flush()
         ends = {one.partition(): one.offset() + 1 for one in inputs}
         places = [TopicPartition(ORDERS, *place) for place in ends.items()]
-        producer.send_offsets_to_transaction(places, membership)
+        with _killed_if_stalled(client):
+            producer.send_offsets_to_transaction(places, membership)
         # This makes it likely that a fault meets an open transaction.
         time.sleep(random.uniform(0, GATHER_S))
 

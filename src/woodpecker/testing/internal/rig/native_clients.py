@@ -31,7 +31,7 @@ from woodpecker.testing.internal.rig.plan import (
     SUBSCRIPTION,
 )
 
-PARTS, BATCH, EXTENSIONS = 3, 5, 5
+PARTS, BATCH, LONE_BATCH, EXTENSIONS = 3, 5, 100, 5
 POLL_S, WORK_S, RETRY_S = 0.2, 0.005, 0.2
 
 
@@ -137,11 +137,12 @@ async def _read_for_a_while(
 
 async def work(client: Client, channel: Channel) -> None:
     """Run jobs. ``ShareWorker.java`` does the same with Kafka's share consumer."""
-    life = client.new_life()
+    # A single worker would fall behind if it waited for a confirmation after every few jobs.
+    life, batch = client.new_life(), BATCH if client.plan.workers else LONE_BATCH
     async with channel.subscribe(QUEUE, shared=True) as jobs:
         while not client.closing.is_set():
             done = []
-            for message in await jobs.take(BATCH, timeout_s=1):
+            for message in await jobs.take(batch, timeout_s=1):
                 job = _got(client, JOBS, QUEUE, life, message)
                 if await _succeeds(jobs, message, job.kind):
                     client.history.note("done", job.name)

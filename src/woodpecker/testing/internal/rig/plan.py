@@ -113,4 +113,8 @@ class Plan:
         return whole.get(client, count * self.partitions)
 
     def kafka_options(self, more: dict[str, Any] | None = None) -> dict[str, Any]:
-        return {"bootstrap.servers": ",".join(self.brokers)} | self.kafka | (more or {})
+        options = {"bootstrap.servers": ",".join(self.brokers)} | self.kafka | (more or {})
+        if "group.id" not in options:
+            # A producer would warn about it.
+            options.pop("session.timeout.ms", None)
+        return options

@@ -8,7 +8,7 @@ import random
 import time
 import traceback
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -104,6 +104,11 @@ class Run:
 
     async def sleep(self, least_s: float, most_s: float) -> None:
         await asyncio.sleep(self.rng.uniform(least_s, most_s))
+
+    def in_turn(self, names: Sequence[str], count: int) -> list[str]:
+        """Draw ``count`` names, and repeat none before all have had their turn."""
+        rounds = (self.rng.sample(names, len(names)) for _ in range(0, count, len(names)))
+        return [name for one in rounds for name in one][:count]
 
     async def until(
         self, condition: Callable[[], Any], expectation: str, *, poll_s: float = POLL_S
