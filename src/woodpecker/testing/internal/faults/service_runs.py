@@ -159,8 +159,7 @@ async def transactions(run: Run, *, strikes: int, modes: list[str], bucket: bool
         for member in cluster.members:
             claims[member.pid] = (await member.metrics())["kafka_txn_claims_total"]
     run.report.counts["claims of spares"] = sum(claims.values())
-    stalls = run.report.counts["stalled copiers"] = len(load.history.rows("stalled"))
-    run.target(not stalls, "no copier stalls while it sends its offsets")
+    run.target(not load.history.rows("stalled"), "no producer stalls while it sends its offsets")
 
 
 async def _bucket(run: Run) -> str:

@@ -11,6 +11,7 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
@@ -43,7 +44,7 @@ POLL_S, GATHER_S, BACKLOG_S, REJOIN_FACTOR = 0.5, 0.2, 20, 20
 LEDGER_TIMEOUT_MS = 900_000
 # Copiers are paused for both less and more than these two.
 COPIER_SESSION_MS, COPIER_TIMEOUT_MS = 6_000, 10_000
-STALLED_S = 25
+STALLED_S, MOST_STALLS = 25, 100
 
 
 def _consumer(plan: Plan, group: str, more: dict[str, Any] | None = None) -> Any:
@@ -145,14 +146,25 @@ def transact(client: Client, log: int) -> None:
         client.history.note("transaction offset", group, name, offset := next(offsets))
         # A restore moves an offset back to the end of its partition, and this one is never shorter.
         places = [TopicPartition(LEDGER, 0, offset)]
-        _retried(plan, producer.send_offsets_to_transaction, places, membership)
+        call = producer.send_offsets_to_transaction
+        threads.submit(_retried, plan, call, places, membership).result(STALLED_S)
         client.ending.wait(plan.open_s)
 
-    numbers = itertools.count()
+    def commits() -> bool:
+        nonlocal producer
+        try:
+            return _commits(client, producer, fill, next(numbers))
+        except TimeoutError:
+            # See ``_killed_if_stalled``. A new producer fences this one, and aborts its transaction.
+            client.history.note("stalled", client.name)
+            producer = _transactional(plan, plan.names("payer")[log])
+            return False
+
+    numbers, threads = itertools.count(), ThreadPoolExecutor(MOST_STALLS)
     while not client.ending.is_set():
         # A pause lasts until a commit, however many aborts come first.
         began_s = time.monotonic()
-        while not _commits(client, producer, fill, next(numbers)):
+        while not commits():
             pass
         client.progress(log, began_s)
         client.ending.wait(0 if plan.open_s else random.uniform(1, 3) * plan.pace_s)

@@ -272,6 +272,7 @@ class Load:
         counts = self._run.report.counts
         counts["messages acknowledged"] += len(checker.promised(self.history))
         counts["jobs done"] += len(self.history.values("done"))
+        counts["stalled producers"] += len(self.history.rows("stalled"))
         for outcome in ("committed", "aborted"):
             counts[f"transactions {outcome}"] += len(self.history.rows(outcome))
         await self.check()
