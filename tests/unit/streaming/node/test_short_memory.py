@@ -10,8 +10,9 @@ from tests.unit.streaming.node.kit import consume, one_node, produce
 from tests.unit.streaming.node.test_archive_reading import archive_all, shared_log
 
 from woodpecker.streaming import frames
+from woodpecker.streaming.core.memory import STALL_MS
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.memory import Reservation
+from woodpecker.streaming.node.memory import CHECK_MS, Reservation
 from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -72,3 +73,24 @@ async def test_caches_shrink_before_anybody_waits():
         await asyncio.sleep(0.01)
         assert 20_000 < member.leader.tail.size_bytes <= 34_000
         reservation.release()
+
+
+@on_virtual_time
+async def test_credit_that_arrives_together_with_the_last_check_is_used():
+    async with shared_log(budget_bytes=64_000, tail_bytes=1) as (cluster, member, producing, _):
+        await producing.put(*PAYLOADS)
+        await archive_all(member)
+        slow = await consume(cluster, member, gives_credit=False, credit_bytes=600)
+        await asyncio.sleep(1)
+        memory = member.node.memory
+        (park,) = memory._watched
+        memory.add(memory.responses, 64_000)
+        for _ in range(STALL_MS // CHECK_MS):
+            memory._check()
+        slow.gives_credit = True
+        park.__self__.add_credit(600)
+        memory._check()
+        memory.add(memory.responses, -64_000)
+        async with asyncio.timeout(60):
+            assert await slow.until(len(PAYLOADS)) == PAYLOADS
+        await slow.close()

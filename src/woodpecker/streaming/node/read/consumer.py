@@ -163,14 +163,14 @@ class ServedConsumer:
         self._resume()
 
     def _resume(self) -> None:
-        self._is_parked = False
+        self._unpark()
         if self._task is not None:
             self._wake.set()
         elif not self._reader.is_at_tail:
             self._turn()
 
     def _on_quota_turn(self) -> None:
-        self._is_parked = False
+        self._unpark()
         self._continue_soon()
 
     def _continue_soon(self) -> None:
@@ -259,6 +259,12 @@ class ServedConsumer:
         elif self._held is not None:
             self._put_back()
             self._read_log(self._pending)
+
+    def _unpark(self) -> None:
+        self._is_parked = False
+        # If it were parked before its task runs, it would wait for what has just arrived.
+        if self._task is not None:
+            self._budget.unwatch(self._park)
 
     def _put_back(self) -> None:
         """Drop all that it has read, and arrange for the held messages to be read again."""
