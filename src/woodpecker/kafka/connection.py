@@ -276,7 +276,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             name = self.session.describe
             self._arriving = Reservation(self._memory, name, on_turn, is_request=True)
         if is_granted := self._arriving.ask(self._reader.large_bytes):
-            self._memory.watch(self._drop_silent, self._reader.filled_bytes)
+            self._memory.watch(self._drop_silent, self._reader.filled_bytes, is_request=True)
         return is_granted
 
     def _release_arriving(self) -> None:

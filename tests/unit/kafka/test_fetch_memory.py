@@ -140,3 +140,25 @@ async def test_readers_of_a_native_message_that_exceeds_the_budget_take_turns():
             await asyncio.sleep(age_s)
             readers = [fetched_bytes(service.connect(), offset=1, count=1) for _ in range(3)]
             assert min(await asyncio.gather(*readers)) > BUDGET
+
+
+@on_virtual_time
+async def test_consumers_that_pause_are_not_dropped_for_a_waiting_producer():
+    async with a_backlog() as (service, client):
+        crowd = await stalled_crowd(service)
+        frame = client.frame(produce_request("t", batch(bytes(900_000))))
+        for producer in (service.connect(), client):
+            producer.send_bytes(frame[:1000])
+        assert not client.is_read
+        await asyncio.sleep(5)
+        assert not any(one.is_closed for one in crowd)
+
+
+@on_virtual_time
+async def test_a_producer_that_pauses_is_not_dropped_for_a_waiting_consumer():
+    async with a_backlog() as (service, client):
+        await stalled_crowd(service)
+        producer = service.connect()
+        producer.send_bytes(producer.frame(produce_request("t", batch(bytes(900_000))))[:1000])
+        assert await fetched_bytes(client, wait_ms=10_000)
+        assert not producer.is_closed

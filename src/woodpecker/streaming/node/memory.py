@@ -25,6 +25,7 @@ FIT_STEPS = 256  # caches are fitted again whenever this fraction of the budget 
 class _Watch(Struct):
     progress: Callable[[], int | None]
     unseen_bytes: int
+    is_request: bool
     seen: int | None = None
     still_ms: int = 0
 
@@ -56,6 +57,7 @@ class MemoryBudget:
         self.reclaimed = 0
         self._grown_bytes = 0  # since the caches were last fitted
         self._watched: dict[Callable[[], None], _Watch] = {}
+        self._short: set[bool] = set()  # the kinds that were short since the last check
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -118,12 +120,15 @@ class MemoryBudget:
         reclaim: Callable[[], None],
         progress: Callable[[], int | None] = int,
         unseen_bytes: int = 0,
+        *,
+        is_request: bool = False,
     ) -> None:
         """Call ``reclaim`` once, if ``progress`` keeps its value for too long while memory is short.
 
-        While that value is None, the client also gets the time to read ``unseen_bytes``.
+        While that value is None, the client also gets the time to read ``unseen_bytes``. Requests
+        and responses cannot use each other's memory, so only a shortage of its own kind counts.
         """
-        self._watched[reclaim] = _Watch(progress, unseen_bytes)
+        self._watched[reclaim] = _Watch(progress, unseen_bytes, is_request)
         self._check_later()
 
     def is_watched(self, reclaim: Callable[[], None]) -> bool:
@@ -134,20 +139,24 @@ class MemoryBudget:
         """Undo ``watch``. Idempotent."""
         self._watched.pop(reclaim, None)
 
-    @property
-    def _is_short(self) -> bool:
+    def _short_kinds(self) -> set[bool]:
+        """Return the values of ``is_request`` for which memory is short."""
+        kinds = {True} if self.requests.waiting else set()
         # One large response may exceed its part, which harms nobody until another one waits.
-        return self.responses.is_short or bool(self.requests.waiting or self._large.waiting)
+        return kinds | {False} if self.responses.is_short or self._large.waiting else kinds
 
     def _check_later(self) -> None:
-        if self._timer is None and self._watched and self._is_short:
+        if self._watched:
+            self._short |= self._short_kinds()
+        if self._timer is None and self._short:
             self._timer = asyncio.get_running_loop().call_later(CHECK_MS / 1000, self._check)
 
     def _check(self) -> None:
         """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""
         self._timer = None
+        short, self._short = self._short, set()
         for reclaim, watch in list(self._watched.items()):
-            if self._watched.get(reclaim) is not watch:
+            if self._watched.get(reclaim) is not watch or watch.is_request not in short:
                 continue
             before, watch.seen = watch.seen, watch.progress()
             watch.still_ms = watch.still_ms + CHECK_MS if watch.seen == before else 0
