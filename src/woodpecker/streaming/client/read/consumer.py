@@ -283,7 +283,7 @@ def _parts_of(
     unpacker = Unpacker(frame.messages.payloads[0])
     for work in unpacker.opening:
         yield work, None
-    numbers = unpacker.parts_from(unpacker.first_indexes[-1] - last if last else 0)
+    numbers = unpacker.last_parts(last) if last else unpacker.parts_from(0)
     for number in numbers:
         if as_frames and unpacker.is_readable:
             records = unpacker.records(number)
