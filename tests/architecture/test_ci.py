@@ -25,17 +25,16 @@ RELEASE_ONLY = {
     "test_a_node_that_takes_blocks_behind_its_fence_is_found",
     "test_a_planted_bug_is_found",
     "test_a_release_that_expects_every_member_back_fails",
+    "test_a_release_whose_broken_member_keeps_its_log_fails",
     "test_a_writer_that_goes_on_after_the_fence_is_found",
     "test_the_examples_of_an_earlier_manual",
     "test_the_rules_hold_in_large_worlds",
 }
-# These are among the longest, and CI has a cheaper test with the same kind of fault or client.
+# These are among the longest. CI meets their faults in a cheaper test, or in the simulator.
 TOO_COSTLY = {
-    "test_a_cluster_on_nfs_loses_nothing_and_its_backup_is_whole",
     "test_a_cluster_grows_changes_its_mode_and_loses_members",
+    "test_a_cluster_on_nfs_loses_nothing_and_its_backup_is_whole",
     "test_a_member_and_a_worker_are_killed",
-    "test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares",
-    "test_an_uneven_cluster_with_many_logs_is_left_alone_until_its_level_is_raised",
     "test_clean_exits_on_nodes",
     "test_everything_crashes_under_a_heavy_load",
     "test_everything_is_lost_once",
@@ -48,7 +47,6 @@ TOO_COSTLY = {
     "test_no_append_fails_when_nodes_are_lost",
     "test_outages_of_the_object_store",
     "test_partitions",
-    "test_separate_roles_become_members_and_go_back_under_load",
     "test_sleeping_writers_on_nodes",
     "test_two_tenants_do_not_meet",
 }
