@@ -124,7 +124,8 @@ class ServedConsumer:
         self._is_turn_scheduled = False
         self._quota = Reader(self._on_quota_turn, program)
         self._budget = outbox.memory
-        name = partial("a consumer of channel {} in {}".format, wish.vcid, serving.name)
+        channel = serving.sequencer.fold.vchannels.get(wish.vcid)
+        name = partial("a consumer of {}".format, channel.name if channel else serving.name)
         self._memory = Reservation(outbox.memory, name, self._continue_soon)
         # Where the held messages come from, without its content. None stands for the archive.
         self._source: Delivery[LogBatch] | None = None
