@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 
 from msgspec import field, structs
@@ -438,7 +438,8 @@ def cost_of(payload_bytes: int, count: int, headers: Sequence[EntryHeaders] | No
     if headers is None:
         return size
     header_bytes = 0
-    for own in filter(None, headers):
+    present: Iterator[EntryHeaders] = filter(None, headers)
+    for own in present:
         if isinstance(own, EncodedHeaders):
             header_bytes += len(own.lengths) + len(own.content)
         else:

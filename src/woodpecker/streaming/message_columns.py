@@ -85,7 +85,7 @@ def packed(column: Sequence[Properties]) -> PackedProperties:
     if type(column) is PackedProperties:
         return column
     # The encoder's results keep the spare room of its buffer, which their copies do not.
-    rows = [*map(bytes, map(memoryview, map(_pack, column)))]
+    rows = [memoryview(row).tobytes() for row in map(_pack, column)]
     return PackedProperties(rows, [*map(len, column)])
 
 

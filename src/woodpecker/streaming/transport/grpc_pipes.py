@@ -82,11 +82,13 @@ class FramePipes:
                 return
             frame = frame if type(frame) is bytes else self._encode(frame)
             self._is_writing = True
-            if not isinstance(frame, bytes):
-                frame = await self._encoding_work.run(frame)
-            await route.write(frame, has_more=self.out.has_frames)
+            data: bytes = (
+                frame if isinstance(frame, bytes) else await self._encoding_work.run(frame)
+            )
+            await route.write(data, has_more=self.out.has_frames)
             # An idle stream must not keep its last frame, which may be large.
-            frame, self._is_writing = None, False
+            del frame, data
+            self._is_writing = False
             self._written.set()
 
     def _write_soon(self, direct: Direct, frame: Any) -> bool:
