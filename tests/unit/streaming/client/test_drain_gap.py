@@ -54,7 +54,7 @@ async def _drained(town: Town, client: StreamingClient) -> list[float]:
     await asyncio.sleep(3)
     for watch in watches:
         watch.begin()
-    node = town.members["a"][0].node
+    node = town.members["a"].node
     assert node is not None
     assert any(owner.serving for owner in node.owners.values())
     admin = town.network.dialer("admin").endpoint("c")
