@@ -167,7 +167,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         loop = asyncio.get_running_loop()
         self._now_s, self._deadline = loop.time, loop.call_later(FIRST_REQUEST_S, self.close)
         if self._shared.refuses_clients():
-            loop.call_soon(self.close)
+            # Nothing may be answered meanwhile. After ApiVersions, librdkafka would send its first
+            # Metadata request here, and a consumer that loses it may not join its group for minutes.
+            self._is_closing = True
+            loop.call_soon(self._close_now)
 
     def connection_lost(self, exc: Exception | None) -> None:
         transport, self._transport = self._transport, None

@@ -39,10 +39,10 @@ def produce_request(topic, data, *, index=0, acks=-1):
     return records_api.ProduceRequest(acks=acks, timeout_ms=30_000, topic_data=topics)
 
 
-def bare_connection(answer=None):
+def bare_connection(answer=None, **shared):
     """A connection without a server, whose requests go to ``answer``."""
     return KafkaConnection(
-        Shared(runtime=SystemRuntime(), handlers_for=lambda _: (answer, None)), ""
+        Shared(runtime=SystemRuntime(), handlers_for=lambda _: (answer, None), **shared), ""
     )
 
 

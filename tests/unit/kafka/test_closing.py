@@ -9,13 +9,17 @@ from itertools import product
 
 import pytest
 from tests.unit.kafka.acl_kit import logs_in
-from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.service_kit import Wire, a_service, bare_connection, batch, produce_request
 from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
 
 from woodpecker.kafka import connection, dispatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.records_api import ListOffsetsRequest
-from woodpecker.kafka.wire.session_api import ApiVersionsRequest, SaslHandshakeRequest
+from woodpecker.kafka.wire.session_api import (
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    SaslHandshakeRequest,
+)
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.streaming.core.access import users
 from woodpecker.testing.virtual import on_virtual_time
@@ -214,3 +218,13 @@ async def test_a_server_that_closes_leaves_no_request_running(monkeypatch):
         await asyncio.sleep(1)
         await service.server.close()
         assert [task.done() for task in tasks] == [True]
+
+
+@on_virtual_time
+async def test_a_member_that_has_stepped_aside_answers_not_even_the_first_request():
+    async def answer(_):
+        return ApiVersionsResponse(error_code=0, api_keys=[])
+
+    client = Wire(bare_connection(answer, refuses_clients=lambda: True), "new")
+    with pytest.raises(EOFError):
+        await client.ask(ApiVersionsRequest())
