@@ -18,7 +18,7 @@ pytestmark = pytest.mark.timeout(1500)
 
 
 @pytest.mark.parametrize(
-    "flags", ["--bucket", pytest.param("--modes quorum object", marks=pytest.mark.slow)]
+    "flags", ["--bucket", pytest.param("--modes quorum object --tls", marks=pytest.mark.slow)]
 )
 def test_transactions_stay_whole_through_kills_and_pauses(tmp_path, flags):
     rounds = size(1, full=4)

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import itertools
+import re
 import shlex
 import time
 from collections import Counter
+from importlib import import_module
 
 import pytest
+from tests.faults.__main__ import MODULES
+from tests.seeds import ROOT
 
 from woodpecker.testing.internal.faults.__main__ import main
 from woodpecker.testing.internal.rig import command
 from woodpecker.testing.internal.rig.cluster import WORK, Cluster
 from woodpecker.testing.internal.rig.load import Load
+from woodpecker.testing.internal.rig.plan import ALL
 from woodpecker.testing.internal.rig.report import Report
 from woodpecker.testing.internal.rig.run import Run
 
@@ -86,7 +91,7 @@ async def test_one_stuck_partition_is_no_progress(tmp_path):
 def test_a_failure_keeps_its_files_and_prints_its_command(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(command, "SCENARIOS", {})
     for function in (strike, idle):
-        command.scenario()(function)
+        command.scenario(has_cluster=False)(function)
     assert main(["strike", "--directory", str(tmp_path)]) == 0
     assert not any(tmp_path.iterdir())
     words = ["idle", "--directory", str(tmp_path)]
@@ -94,6 +99,43 @@ def test_a_failure_keeps_its_files_and_prints_its_command(tmp_path, monkeypatch,
     assert any(tmp_path.glob("*/history"))
     again = f"again: python -m woodpecker.testing.faults {shlex.join(words)} --seed "
     assert again in capsys.readouterr().out
+
+
+def test_a_wrong_option_shows_the_options_of_its_scenario(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["crash", "--strikes", "1"])
+    assert "[--kills KILLS]" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("absent", [None, "transactions", "native", "queue", "compacted"])
+def test_a_scenario_on_a_cluster_needs_every_kind_of_client(tmp_path, monkeypatch, capsys, absent):
+    monkeypatch.setattr(command, "SCENARIOS", {})
+
+    @command.scenario()
+    async def partial(run):
+        load = Load(run, ["unused"], [], clients=[one for one in ALL if one != absent])
+        load.progressed_s, load.is_finished = [0, float("inf")], True
+        await strike(run)
+
+    assert main(["partial", "--directory", str(tmp_path)]) == bool(absent)
+    assert (f"has the clients ['{absent}']" in capsys.readouterr().out) == bool(absent)
+
+
+KINDS_OF_FAULT = [
+    *("crash", "transactions", "power-server", "split", "scaling", "rolling-upgrade"),
+    *("sick-member", "broken-links", "bad-disk", "lost-bucket", "clock-jump", "nfs"),
+]
+
+
+@pytest.mark.deep
+def test_every_kind_of_fault_has_such_a_scenario_and_a_test_that_plays_it():
+    for module in MODULES:
+        import_module(module)
+    texts = (file.read_text() for file in (ROOT / "tests/faults").rglob("test_*.py"))
+    played = {one for text in texts if "play(" in text for one in re.findall(r'"([\w-]+)', text)}
+    for name in KINDS_OF_FAULT:
+        assert command.SCENARIOS[name].has_cluster, name
+        assert name.removeprefix("power-") in played
 
 
 RELEASED = """kill --store quorum --members --kills 1 --nodes 4 --only 'handed over'

@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
@@ -137,14 +138,18 @@ async def _watch_elections(cluster: Cluster, elections: dict[int, float]) -> Non
     flag("--strikes", 20),
     flag("--modes", (), "the modes of the two topics that are copied to", nargs=2),
     flag("--bucket", default=False, text="use MinIO, where coordinators keep spare participants"),
+    flag("--tls", default=False, text="use TLS between the members, and for all clients"),
 )
-async def transactions(run: Run, *, strikes: int, modes: list[str], bucket: bool) -> None:
+async def transactions(
+    run: Run, *, strikes: int, modes: list[str], bucket: bool, tls: bool
+) -> None:
     """Kill and pause members, and workers that copy a topic in Kafka's transactions."""
+    options = _use_tls(run) if tls else {}
     cluster = await Cluster(run, await _bucket(run) if bucket else "").start(3)
     by_topic = dict(zip(COPIES, modes, strict=False))
     # Each order is written three times here, so half the usual pace is enough.
-    pace = {} if run.is_heavy else {"rate": 2, "pace_s": 1.5}
-    load = await cluster.load(clients=(*ALL, "copies"), workers=3, modes=by_topic, **pace)
+    options |= {} if run.is_heavy else {"rate": 2, "pace_s": 1.5}
+    load = await cluster.load(clients=(*ALL, "copies"), workers=3, modes=by_topic, **options)
     # By process, because a member that was killed counts from zero again.
     claims: dict[int | None, int] = {}
     for name in run.in_turn(STRIKES, strikes):
@@ -160,6 +165,21 @@ async def transactions(run: Run, *, strikes: int, modes: list[str], bucket: bool
             claims[member.pid] = (await member.metrics())["kafka_txn_claims_total"]
     run.report.counts["claims of spares"] = sum(claims.values())
     run.target(not load.history.rows("stalled"), "no producer stalls while it sends its offsets")
+
+
+def _use_tls(run: Run) -> dict[str, Any]:
+    """Give the members a certificate, and return the options of a load that can connect to them."""
+    from woodpecker.testing.servers.certificates import make_certificates
+
+    files = make_certificates(run.directory / "tls")
+    native = {
+        "tls_ca": str(files.ca_file),
+        "tls_cert": str(files.server_certificate_file),
+        "tls_key": str(files.server_key_file),
+    }
+    run.env |= {f"WOODPECKER_{name.upper()}": path for name, path in native.items()}
+    kafka = {"security.protocol": "SSL", "ssl.ca.location": native["tls_ca"]}
+    return {"native": native, "kafka": QUICK_KAFKA | kafka}
 
 
 async def _bucket(run: Run) -> str:

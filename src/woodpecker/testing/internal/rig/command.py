@@ -18,6 +18,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from woodpecker.testing.internal.rig.cluster import HAS_KAFKA
+from woodpecker.testing.internal.rig.plan import ALL, ONLY_KAFKA
 from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.internal.rig.run import Run
 
@@ -62,7 +64,8 @@ def scenario(
         why_not: returns what this machine lacks for it, if anything.
         launcher: runs the given command elsewhere, as in new namespaces, and returns its exit
             code. The command's last word is the run's directory.
-        has_cluster: it uses a ``Cluster``, so that ``--heavy`` and ``--release`` apply.
+        has_cluster: it uses a ``Cluster``, so that ``--heavy`` and ``--release`` apply. It fails
+            unless its load has every kind of client.
     """
 
     def register(function: Function) -> Function:
@@ -80,11 +83,13 @@ def _parser(module: str, *, has_releases: bool) -> argparse.ArgumentParser:
         description="Strikes real processes with faults. The exit code is 0 if every check held, "
         f"and {SKIPPED} if this machine cannot run the scenario.",
     )
-    parser.set_defaults(heavy=False, release="")
+    parser.set_defaults(heavy=False, release="", refuse=parser.error)
     runs = parser.add_subparsers(dest="run", metavar="SCENARIO")
     for name, one in SCENARIOS.items():
         text = one.function.__doc__ or ""
-        add = runs.add_parser(name, help=text.partition("\n")[0], description=text).add_argument
+        own = runs.add_parser(name, help=text.partition("\n")[0], description=text)
+        own.set_defaults(refuse=own.error)
+        add = own.add_argument
         for word, options in one.flags:
             add(word, **options)
         add("--seed", type=int, help="decides what is struck, and when")
@@ -103,7 +108,10 @@ def main(module: str, argv: Sequence[str] | None = None, releases: Releases | No
     """Be ``python -m MODULE``. ``releases`` returns the environment that selects a commit."""
     words = list(sys.argv[1:] if argv is None else argv)
     parser = _parser(module, has_releases=releases is not None)
-    options = parser.parse_args(words)
+    options, unknown = parser.parse_known_args(words)
+    if unknown:
+        # argparse would print the general usage, which lacks the scenario's options.
+        options.refuse(f"unrecognized arguments: {shlex.join(unknown)}")
     if options.run is None:
         parser.print_help()
         return 0
@@ -142,6 +150,8 @@ def _play(
     if releases and run.release:
         run.env |= releases(run.release)
     chosen = SCENARIOS[options.run]
+    if chosen.has_cluster:
+        run.needed_clients = {one for one in ALL if HAS_KAFKA or one not in ONLY_KAFKA}
     names = [word.removeprefix("--").replace("-", "_") for word, _ in chosen.flags]
     function = partial(chosen.function, **{name: getattr(options, name) for name in names})
     # The report is printed first, because closing the loop waits for threads that may be stuck.

@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
-from woodpecker.testing.internal.rig.plan import PATIENCE_S
+from woodpecker.testing.internal.rig.plan import PATIENCE_S, Plan
 from woodpecker.testing.internal.rig.report import Report, say
 from woodpecker.testing.servers.process import Host
 from woodpecker.testing.violation import Violation
@@ -33,6 +33,7 @@ class Failed(AssertionError):
 class Clients(Protocol):
     """What a run needs of a ``Load``."""
 
+    plan: Plan
     progressed_s: list[float]
     is_finished: bool
 
@@ -61,6 +62,7 @@ class Run:
         env: added to the environment of every member. It selects that release.
         is_heavy: the load is heavy, and faults wait for archiving, merging and freeing.
         has_targets: a missed ``target`` fails the run. Tests turn that off.
+        needed_clients: the run fails unless its loads have these.
         patience_s: the limit of every wait. Change it before anything is started.
     """
 
@@ -70,6 +72,7 @@ class Run:
         self.stack = AsyncExitStack()
         self.release, self.env = "", dict[str, str]()
         self.is_heavy, self.has_targets, self.patience_s = False, True, PATIENCE_S
+        self.needed_clients: set[str] = set()
         self.loads: list[Clients] = []
         self.clusters: list[Servers] = []
         self._began_s = time.monotonic()
@@ -190,6 +193,8 @@ class Run:
     def _check_faults(self) -> None:
         if not self.check(self._faults_s, "a fault happens", "no fault"):
             return
+        absent = self.needed_clients.difference(*(load.plan.clients for load in self.loads))
+        self.check(not absent, f"the load has the clients {sorted(absent)}", "no load")
         if self.loads:
             seen_s = [at_s for load in self.loads for at_s in load.progressed_s]
             is_amid = seen_s and any(min(seen_s) < one < max(seen_s) for one in self._faults_s)
