@@ -19,6 +19,7 @@ from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, unsent_b
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
+from woodpecker.kafka.request_memory import RequestMemory
 from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
 from woodpecker.kafka.response_memory import ResponseMemory
 from woodpecker.kafka.session import KafkaConnectionState
@@ -30,7 +31,7 @@ from woodpecker.kafka.wire.frames import Request, UnknownVersion, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.node.memory import Reservation
+from woodpecker.streaming.node.memory import Client
 
 # One connection may hold this much in unanswered requests, if the budget of all has room for it. It
 # may hold more while all together stay below this plus the memory that the logs have borrowed.
@@ -125,7 +126,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._responses = ResponseMemory(self._memory, str)
         self.session = KafkaConnectionState(listener=listener, host="", responses=self._responses)
         self._responses.next.name = self.session.describe
-        self._arriving: Reservation | None = None  # for a large request that is incomplete
+        self._client = Client()
+        self._arriving: RequestMemory | None = None  # for a large request that is incomplete
         self._shared = shared
         self._answer, self._producing = shared.handlers_for(self.session)
         self._reader = FrameReader(
@@ -154,6 +156,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self.session.host = str(peer[0]) if peer else ""
+        self._client = self._memory.client(self.session.host)
         self.session.is_private = transport.get_extra_info("ssl_object") is not None
         subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
         self.session.certified = tuple(
@@ -275,16 +278,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _may_receive(self) -> bool:
         """Reserve memory for the rest of a large request, and return whether it may be read."""
         if self._arriving is None:
-            on_turn = partial(asyncio.get_running_loop().call_soon, self._regulate_reading)
-            name = self.session.describe
-            self._arriving = Reservation(self._memory, name, on_turn, is_request=True)
-        if is_granted := self._arriving.ask(self._reader.large_bytes):
-            self._memory.watch(self._drop_silent, self._reader.filled_bytes, is_request=True)
-        return is_granted
+            on_change = partial(asyncio.get_running_loop().call_soon, self._regulate_reading)
+            self._arriving = RequestMemory(
+                self._memory, self._reader, self._client, self.session.describe,
+                on_change=on_change, on_stall=self._drop_silent,
+            )  # fmt: skip
+        return self._arriving.may_receive()
 
     def _release_arriving(self) -> None:
         if self._arriving is not None:
-            self._memory.unwatch(self._drop_silent)
             self._arriving.release()
             self._arriving = None
 
@@ -295,13 +297,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if self._is_lost or not any(type(one) is Call and one.frame for one in self._started):
                 self._responses.sent()
         elif self._transport is not None:
-            self._memory.watch(self._drop_unread, partial(unsent_bytes, self._transport))
+            held_in, progress = self._responses.held_in, partial(unsent_bytes, self._transport)
+            self._memory.watch(self._drop_unread, held_in, progress, client=self._client)
 
     def _drop_silent(self) -> None:
-        self._hang_up(HangUp("it has stopped in the middle of a request while memory is short"))
+        self._hang_up(HangUp("its request has stalled, and others wait for that memory"))
 
     def _drop_unread(self) -> None:
-        self._hang_up(HangUp("it does not read its responses while memory is short"))
+        self._hang_up(HangUp("it does not read its responses, and others wait for that memory"))
         self.abort()
 
     # --- starting requests ---

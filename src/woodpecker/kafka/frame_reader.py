@@ -46,7 +46,8 @@ class FrameReader:
         call_bytes: What a request other than Produce counts with, beside its own size.
 
     Attributes:
-        large_bytes: The size of the incomplete frame if that is above ``OWN_BYTES``, or else 0.
+        large_bytes: The size of the incomplete frame if that is above ``OWN_BYTES``, or else 0. It is
+            also 0 until the first buffer is full, so that a mere announcement reserves nothing.
     """
 
     def __init__(
@@ -67,6 +68,11 @@ class FrameReader:
     def filled_bytes(self) -> int:
         """Return how much of the incomplete frame has arrived."""
         return self._filled
+
+    @property
+    def buffer_bytes(self) -> int:
+        """The memory that the incomplete frame takes so far."""
+        return len(self._buffer)
 
     def discard(self) -> None:
         """Drop an incomplete frame, because the connection takes no more requests."""
@@ -133,7 +139,7 @@ class FrameReader:
         if self._buffer is self._shared or begin or rest == len(self._buffer):
             kept = self._buffer[begin:filled]
             whole = SIZE.size + SIZE.unpack_from(kept)[0] if rest >= SIZE.size else 0
-            self.large_bytes = whole if whole > OWN_BYTES else 0
+            self.large_bytes = whole if whole > OWN_BYTES and rest >= KEPT_BYTES else 0
             is_large = whole >= LARGE_FRAME_BYTES
             size = min(whole, max(KEPT_BYTES, GROWTH * rest)) if is_large else KEPT_BYTES
             self._buffer = memoryview(bytearray(size))

@@ -44,6 +44,10 @@ class ResponseMemory:
             self.next.resize(size_bytes)
             self.unsent.append(self.next.hand_over())
 
+    def held_in(self, line: Line[Reservation]) -> int:
+        """Return how much the finished responses hold of a part of the budget."""
+        return sum(cost_bytes for own, cost_bytes in self.unsent if own is line)
+
     def sent(self) -> None:
         """Return the memory of all finished responses."""
         while self.unsent:

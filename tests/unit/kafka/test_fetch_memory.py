@@ -21,6 +21,7 @@ from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.testing.virtual import on_virtual_time
 
 BUDGET, PARTITIONS = 4 << 20, 8
+BEGUN = 70_000  # with this much of a request, a connection reserves for all of it
 BATCH = batch(bytes(100_000))
 
 
@@ -83,7 +84,7 @@ async def test_stalled_clients_are_dropped_only_when_another_waits():
         assert not any(one.is_closed for one in crowd)
         sizes = [await fetched_bytes(client) for _ in range(10)]
         assert (sizes[0], sizes[-1] > 0) == (0, True)
-        assert all(one.is_closed for one in crowd)
+        assert [one for one in crowd if one.is_closed] == crowd[:1]
 
 
 @on_virtual_time
@@ -114,19 +115,62 @@ async def test_long_polls_respond_early_with_what_they_hold():
         assert await polls == [len(BATCH)] * 4
 
 
+async def finish_request(client, rest):
+    assert client.is_read
+    client.send_bytes(rest)
+    answer = await client.answer(ProduceRequest)
+    assert not answer.responses[0].partition_responses[0].error_code
+
+
+@pytest.mark.parametrize(("sent", "count"), [(1_000, 20), (BEGUN, 3)])
 @on_virtual_time
-async def test_a_large_request_waits_until_an_abandoned_one_is_dropped():
+async def test_producers_that_trickle_let_others_pass_and_finish_too(sent, count):
     async with a_backlog() as (service, client):
         frame = client.frame(produce_request("t", batch(bytes(900_000))))
-        silent = service.connect()
-        silent.send_bytes(frame[:1000])
-        client.send_bytes(frame[:1000])
-        assert (silent.is_read, client.is_read) == (True, False)
-        await asyncio.sleep(5)
-        assert (silent.is_closed, client.is_read) == (True, True)
-        client.send_bytes(frame[1000:])
-        answer = await client.answer(ProduceRequest)
-        assert not answer.responses[0].partition_responses[0].error_code
+        slow = {service.connect(): sent for _ in range(count)}
+        for one in slow:
+            one.send_bytes(frame[:sent])
+        client.send_bytes(frame[:BEGUN])
+        for _ in range(10):
+            await asyncio.sleep(1)
+            for one, at in slow.items():
+                if one.is_read:
+                    one.send_bytes(frame[at : at + 1])
+                    slow[one] += 1
+        await finish_request(client, frame[BEGUN:])
+        for one, at in slow.items():
+            await finish_request(one, frame[at:])
+
+
+@on_virtual_time
+async def test_an_abandoned_request_is_dropped_once_a_slow_one_needs_its_place():
+    async with a_backlog() as (service, client):
+        frame = client.frame(produce_request("t", batch(bytes(900_000))))
+        silent, slow = service.connect(), service.connect()
+        for one in (silent, slow, client):
+            assert not silent.is_closed
+            one.send_bytes(frame[:BEGUN])
+            await asyncio.sleep(6)
+        assert silent.is_closed
+        for one in (client, slow):
+            await finish_request(one, frame[BEGUN:])
+
+
+@on_virtual_time
+async def test_a_trickle_that_holds_much_and_cannot_step_aside_is_dropped():
+    async with a_backlog() as (service, client):
+        frame, sent = client.frame(produce_request("t", batch(bytes(3 << 20)))), 2 << 20
+        slow = [service.connect(), service.connect()]
+        for one in slow:
+            one.send_bytes(frame[:BEGUN])
+            await asyncio.sleep(3)
+            one.send_bytes(frame[BEGUN:sent])
+        client.send_bytes(frame[:BEGUN])
+        for at in range(sent, sent + 6):
+            await asyncio.sleep(1)
+            for one in slow:
+                one.send_bytes(frame[at : at + 1])
+        assert ([one.is_closed for one in slow], client.is_read) == ([False, True], True)
 
 
 @on_virtual_time
@@ -148,7 +192,7 @@ async def test_consumers_that_pause_are_not_dropped_for_a_waiting_producer():
         crowd = await stalled_crowd(service)
         frame = client.frame(produce_request("t", batch(bytes(900_000))))
         for producer in (service.connect(), client):
-            producer.send_bytes(frame[:1000])
+            producer.send_bytes(frame[:BEGUN])
         assert not client.is_read
         await asyncio.sleep(5)
         assert not any(one.is_closed for one in crowd)
@@ -159,6 +203,6 @@ async def test_a_producer_that_pauses_is_not_dropped_for_a_waiting_consumer():
     async with a_backlog() as (service, client):
         await stalled_crowd(service)
         producer = service.connect()
-        producer.send_bytes(producer.frame(produce_request("t", batch(bytes(900_000))))[:1000])
+        producer.send_bytes(producer.frame(produce_request("t", batch(bytes(900_000))))[:BEGUN])
         assert await fetched_bytes(client, wait_ms=10_000)
         assert not producer.is_closed

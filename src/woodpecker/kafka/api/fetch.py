@@ -260,7 +260,7 @@ class _FetchPoll:
             self._time_out()
         else:
             reservation.resize(self._size)
-            memory.watch(self._time_out)
+            memory.watch(self._time_out, reservation.held_in)
         try:
             await change
         finally:

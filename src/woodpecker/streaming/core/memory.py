@@ -7,19 +7,23 @@ requests and responses, such as heartbeats and commits, need no reservation at a
 [C541] As a part fills, responses get smaller. Once it is full, clients wait in the order in which
 they first asked. Nobody waits while holding a reservation, so there is no deadlock.
 
-[C542] While memory is short, a client that makes no progress loses what it holds.
+[C542] A client that makes no progress loses what it holds, but only if another waits for that memory.
+After each disconnection it gets twice the time, so a slow client finishes in the end.
+
+[C543] A request that arrives slowly moves to a part of its own, where it delays only its like.
 """
 
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
 
 Waiter = TypeVar("Waiter")
+Holder = TypeVar("Holder")
 
 SMALL_BYTES = 64 << 10
 # A large message is in memory as it was read, as it was encoded, and in the transport.
@@ -28,6 +32,8 @@ STALL_MS = 2_000
 # Where a transport shows no progress within a frame, a busy server cannot tell whose fault a delay is.
 # The client then gets more time, and must read at least this fast.
 UNSEEN_STALL_MS, SLOWEST_BYTES_MS = 10_000, 1_000
+# The doubling ends at these values, so that a client that never reads cannot keep memory for good.
+LONGEST_STALL_MS, MOST_CUTS = 32_000, 10
 
 
 class Purpose(StrEnum):
@@ -35,6 +41,7 @@ class Purpose(StrEnum):
 
     CACHES = "caches"
     REQUESTS = "requests"
+    SLOW_REQUESTS = "slow_requests"
     RESPONSES = "responses"
     LARGE_RESPONSES = "large_responses"
     ARCHIVING = "archiving"
@@ -45,6 +52,7 @@ class Purpose(StrEnum):
 # With all parts full, the budget is exceeded by a fifth, for which ``server/memory.py`` leaves room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
+    Purpose.SLOW_REQUESTS: 1 / 32,
     Purpose.RESPONSES: 1 / 8,
     Purpose.LARGE_RESPONSES: 1 / 8,
     Purpose.ARCHIVING: 1 / 4,
@@ -88,11 +96,35 @@ def small_bytes(budget_bytes: int) -> int:
     return max(1, min(SMALL_BYTES, budget_bytes >> 10))
 
 
-def has_stalled(still_ms: int, unseen_bytes: int) -> bool:
-    """Return whether a client has stalled, if it could have read ``unseen_bytes`` unnoticed [C542]."""
-    if unseen_bytes:
-        return still_ms >= UNSEEN_STALL_MS + unseen_bytes // SLOWEST_BYTES_MS
-    return still_ms >= STALL_MS
+def patience_ms(unseen_bytes: int, cuts: int) -> int:
+    """Return how long a client may keep others waiting without visible progress [C542].
+
+    Args:
+        unseen_bytes: how much it could read unnoticed.
+        cuts: how many of its connections were closed for this reason, one after the other.
+    """
+    factor = 1 << min(cuts, MOST_CUTS)
+    pause_ms = min(factor * (UNSEEN_STALL_MS if unseen_bytes else STALL_MS), LONGEST_STALL_MS)
+    return pause_ms + factor * unseen_bytes // SLOWEST_BYTES_MS
+
+
+class Stall(NamedTuple):
+    """A holder whose time is up. ``disconnects`` says whether it would lose its connection."""
+
+    held_bytes: int
+    still_ms: int
+    disconnects: bool
+
+
+def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holder]:
+    """Choose just enough holders: those that stay connected, and then the longest stalled [C542]."""
+    chosen = []
+    for holder in sorted(stalls, key=lambda one: (stalls[one].disconnects, -stalls[one].still_ms)):
+        if lacking_bytes <= 0:
+            break
+        chosen.append(holder)
+        lacking_bytes -= stalls[holder].held_bytes
+    return chosen
 
 
 class Line(Generic[Waiter]):
@@ -109,6 +141,7 @@ class Line(Generic[Waiter]):
         self.step_bytes = max(1, limit_bytes // 4)
         self.held_bytes = 0
         self.waiting: list[tuple[int, int, Waiter]] = []
+        self._missed_bytes = 0
 
     @property
     def is_short(self) -> bool:
@@ -129,14 +162,26 @@ class Line(Generic[Waiter]):
         insort(self.waiting, (ticket, size_bytes, waiter))
 
     def leave(self, ticket: int) -> None:
-        """Remove a waiter."""
+        """Remove a waiter that was not served."""
+        self._missed_bytes = next((size for own, size, _ in self.waiting if own == ticket), 0)
         self.waiting = [one for one in self.waiting if one[0] != ticket]
+
+    def end_round(self) -> int:
+        """Return how much must be freed to serve all who wait.
+
+        A Kafka consumer leaves the line between two requests, so one that left in this round counts.
+        """
+        sizes = [size for _, size, _ in self.waiting] or [self._missed_bytes]
+        self._missed_bytes = 0
+        wanted_bytes = sum(sizes[:-1]) + min(sizes[-1], self.step_bytes)
+        return max(0, self.held_bytes + wanted_bytes - self.limit_bytes) if wanted_bytes else 0
 
     def grant(self) -> Waiter | None:
         """Reserve for the first waiter and return it, if there is room."""
         if not self.waiting or not self._fits(self.waiting[0][1]):
             return None
         _, size_bytes, waiter = self.waiting.pop(0)
+        self._missed_bytes = 0
         self.held_bytes += size_bytes
         return waiter
 

@@ -20,14 +20,38 @@ from woodpecker.streaming.settings import DEFAULTS
 CHECK_MS = 500
 NAMED_WAITERS, NAME_CHARS = 5, 120
 FIT_STEPS = 256  # caches are fitted again whenever this fraction of the budget has been taken
+CUT_HOSTS, CUT_REMEMBERED_S = 1_000, 600
+
+
+class Client(Struct, frozen=True):
+    """A connection's host, and how often in a row that host had been disconnected when it opened."""
+
+    host: str = ""
+    cuts: int = 0
 
 
 class _Watch(Struct):
+    held_in: Callable[[Line[Reservation]], int]
     progress: Callable[[], int | None]
     unseen_bytes: int
-    is_request: bool
+    client: Client | None
     seen: int | None = None
     still_ms: int = 0
+    blocking_ms: int = 0  # the part of ``still_ms`` in which others waited for its memory
+
+    def count_round(self, *, is_blocking: bool) -> None:
+        before, self.seen = self.seen, self.progress()
+        if self.seen != before:
+            self.still_ms = self.blocking_ms = 0
+        else:
+            self.still_ms += CHECK_MS
+            self.blocking_ms += CHECK_MS * is_blocking
+
+    @property
+    def is_overdue(self) -> bool:
+        unseen_bytes = self.unseen_bytes if self.seen is None else 0
+        cuts = self.client.cuts if self.client else 0
+        return self.blocking_ms >= rules.patience_ms(unseen_bytes, cuts)
 
 
 class MemoryBudget:
@@ -50,6 +74,8 @@ class MemoryBudget:
             for purpose in (Purpose.REQUESTS, Purpose.RESPONSES, Purpose.LARGE_RESPONSES)
         }
         self.requests, self.responses, self._large = self._lines.values()
+        slow_bytes = rules.part_bytes(limit_bytes, Purpose.SLOW_REQUESTS)
+        self.slow_requests = self._lines[Purpose.SLOW_REQUESTS] = Line[Reservation](slow_bytes)
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
         self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
         self.fit_caches: Callable[[], None] = lambda: None
@@ -57,7 +83,7 @@ class MemoryBudget:
         self.reclaimed = 0
         self._grown_bytes = 0  # since the caches were last fitted
         self._watched: dict[Callable[[], None], _Watch] = {}
-        self._short: set[bool] = set()  # the kinds that were short since the last check
+        self._cuts: dict[str, tuple[int, float]] = {}  # by host, with the time of the last one
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -110,25 +136,33 @@ class MemoryBudget:
             self._grown_bytes = 0
             # The caller may be in the middle of reading a cache.
             asyncio.get_running_loop().call_soon(self.fit_caches)
-        if line.is_short:
+        if line.waiting:
             self._check_later()
 
     # --- clients that have stalled [C542] ---
 
+    def client(self, host: str) -> Client:
+        """Describe a connection that opens now. Only its host shows that a client has returned."""
+        cuts, at_s = self._cuts.get(host, (0, 0.0))
+        is_recent = cuts and asyncio.get_running_loop().time() - at_s < CUT_REMEMBERED_S
+        return Client(host, cuts if is_recent else 0)
+
     def watch(
         self,
         reclaim: Callable[[], None],
+        held_in: Callable[[Line[Reservation]], int],
         progress: Callable[[], int | None] = int,
         unseen_bytes: int = 0,
-        *,
-        is_request: bool = False,
+        client: Client | None = None,
     ) -> None:
-        """Call ``reclaim`` once, if ``progress`` keeps its value for too long while memory is short.
+        """Call ``reclaim`` once, if ``progress`` keeps its value while others wait for too long.
 
-        While that value is None, the client also gets the time to read ``unseen_bytes``. Requests
-        and responses cannot use each other's memory, so only a shortage of its own kind counts.
+        Args:
+            held_in: returns how much of a part ``reclaim`` would free.
+            unseen_bytes: while ``progress`` returns None, the client gets the time to read this.
+            client: the one that ``reclaim`` disconnects, if it does.
         """
-        self._watched[reclaim] = _Watch(progress, unseen_bytes, is_request)
+        self._watched[reclaim] = _Watch(held_in, progress, unseen_bytes, client)
         self._check_later()
 
     def is_watched(self, reclaim: Callable[[], None]) -> bool:
@@ -139,32 +173,39 @@ class MemoryBudget:
         """Undo ``watch``. Idempotent."""
         self._watched.pop(reclaim, None)
 
-    def _short_kinds(self) -> set[bool]:
-        """Return the values of ``is_request`` for which memory is short."""
-        kinds = {True} if self.requests.waiting else set()
-        # One large response may exceed its part, which harms nobody until another one waits.
-        return kinds | {False} if self.responses.is_short or self._large.waiting else kinds
-
     def _check_later(self) -> None:
-        if self._watched:
-            self._short |= self._short_kinds()
-        if self._timer is None and self._short:
+        if self._timer is None and self._watched:
             self._timer = asyncio.get_running_loop().call_later(CHECK_MS / 1000, self._check)
 
     def _check(self) -> None:
         """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""
         self._timer = None
-        short, self._short = self._short, set()
-        for reclaim, watch in list(self._watched.items()):
-            if self._watched.get(reclaim) is not watch or watch.is_request not in short:
-                continue
-            before, watch.seen = watch.seen, watch.progress()
-            watch.still_ms = watch.still_ms + CHECK_MS if watch.seen == before else 0
-            if rules.has_stalled(watch.still_ms, watch.unseen_bytes if watch.seen is None else 0):
-                del self._watched[reclaim]
-                self.reclaimed += 1
-                reclaim()
-        self._check_later()
+        lacking = {line: size for line in self._lines.values() if (size := line.end_round())}
+        for watch in self._watched.values():
+            watch.count_round(is_blocking=any(map(watch.held_in, lacking)))
+        for line, lacking_bytes in lacking.items():
+            stalls = {
+                reclaim: rules.Stall(held_bytes, watch.still_ms, watch.client is not None)
+                for reclaim, watch in self._watched.items()
+                if watch.is_overdue and (held_bytes := watch.held_in(line))
+            }
+            for reclaim in rules.to_reclaim(stalls, lacking_bytes):
+                self._reclaim(reclaim)
+        # Connections are followed before any shortage, to know which has stalled for longest.
+        if lacking or any(watch.client for watch in self._watched.values()):
+            self._check_later()
+
+    def _reclaim(self, reclaim: Callable[[], None]) -> None:
+        if (watch := self._watched.pop(reclaim, None)) is None:
+            return
+        if (client := watch.client) is not None:
+            cuts = max(client.cuts + 1, self.client(client.host).cuts)
+            self._cuts.pop(client.host, None)
+            self._cuts[client.host] = cuts, asyncio.get_running_loop().time()
+            if len(self._cuts) > CUT_HOSTS:
+                del self._cuts[next(iter(self._cuts))]
+        self.reclaimed += 1
+        reclaim()
 
 
 class Reservation:
@@ -176,6 +217,7 @@ class Reservation:
 
     Attributes:
         size_bytes: what it covers or, while it ``is_waiting``, what it has asked for.
+        request_line: the part that ``ask`` uses, or None for a response.
     """
 
     def __init__(
@@ -187,7 +229,7 @@ class Reservation:
         self.is_waiting = False
         self._budget = budget
         self._on_turn = on_turn
-        self._is_request = is_request
+        self.request_line = budget.requests if is_request else None
         self._line = budget.responses
         self._cost_bytes = self._ticket = 0
 
@@ -197,7 +239,7 @@ class Reservation:
             return not self.is_waiting
         budget, old_line, old_bytes = self._budget, self._line, self._cost_bytes
         line, cost_bytes = (
-            (budget.requests, size_bytes) if self._is_request else budget.cost_of(size_bytes)
+            (self.request_line, size_bytes) if self.request_line else budget.cost_of(size_bytes)
         )
         self.size_bytes, self._line, self._cost_bytes = size_bytes, line, cost_bytes
         if line.admits(cost_bytes):
@@ -209,6 +251,10 @@ class Reservation:
         if old_bytes:
             budget.add(old_line, -old_bytes)
         return not self.is_waiting
+
+    def held_in(self, line: Line[Reservation]) -> int:
+        """Return how much it holds of a part."""
+        return self._cost_bytes if line is self._line and not self.is_waiting else 0
 
     def grow(self, size_bytes: int) -> bool:
         """Cover this size if there is memory to spare, and return whether it does. It never waits."""

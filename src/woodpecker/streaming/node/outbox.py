@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
+from collections import Counter, deque
 from typing import Any, Generic, TypeVar
 
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Principal
+from woodpecker.streaming.core.memory import Line
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.memory import MemoryBudget
-from woodpecker.streaming.ports import BufferedStream, PromptStream, Stream
+from woodpecker.streaming.node.memory import MemoryBudget, Reservation
+from woodpecker.streaming.ports import CONNECTION, BufferedStream, PromptStream, Stream
 
 Frame = TypeVar("Frame")
 
@@ -33,6 +35,10 @@ class Outbox(Generic[Frame]):
         self._small_bytes = self.memory.small_bytes
         self._buffered = stream if isinstance(stream, BufferedStream) else None
         self._counted = 0  # the number of frames that count in the budget
+        self._held = Counter[Line[Reservation]]()
+        principal = PRINCIPAL.get(None) or Principal()
+        self._client = self.memory.client(principal.host)
+        self._peer = principal.who.user, CONNECTION.get() or "this process"
         self._sending_bytes = 0
         self._stream = stream
         self._frames: deque[tuple[Frame, int, bool]] = deque()
@@ -118,6 +124,7 @@ class Outbox(Generic[Frame]):
     def _count(self, size_bytes: int, sign: int) -> None:
         line, cost_bytes = self.memory.cost_of(size_bytes)
         self.memory.add(line, sign * cost_bytes)
+        self._held[line] += sign * cost_bytes
         self._counted += sign
         if not self._counted:
             self.memory.unwatch(self._drop_unread)
@@ -125,12 +132,22 @@ class Outbox(Generic[Frame]):
             self._watch()
 
     def _watch(self) -> None:
-        self.memory.watch(self._drop_unread, self._unsent_bytes, self._sending_bytes)
+        self.memory.watch(
+            self._drop_unread,
+            self._held.__getitem__,
+            self._unsent_bytes,
+            self._sending_bytes,
+            self._client,
+        )
 
     def _unsent_bytes(self) -> int | None:
         # With nothing unsent, the frame is still being encoded.
         return None if self._buffered is None else self._buffered.unsent_bytes() or None
 
     def _drop_unread(self) -> None:
-        _log.warning("a stream is closed, because its client does not read while memory is short")
+        user, address = self._peer
+        _log.warning(
+            "the stream of %s at %s is closed: it is not read, and others wait for its memory",
+            f"user {user}" if user else "the client", address,
+        )  # fmt: skip
         self._stream.cut()

@@ -48,7 +48,7 @@ async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypat
 
 
 @on_virtual_time
-async def test_a_stream_that_is_not_read_is_cut_when_others_need_its_memory():
+async def test_a_stream_that_is_not_read_is_cut_when_others_need_its_memory(caplog):
     async with one_node(budget_bytes=64_000) as (cluster, member):
         producing = await produce(cluster, member)
         deaf, reader = await consume(cluster, member), await consume(cluster, member)
@@ -58,6 +58,7 @@ async def test_a_stream_that_is_not_read_is_cut_when_others_need_its_memory():
         await reader.until(100)
         with pytest.raises(Refused):
             await deaf.stream.receive()
+        assert "the stream of the client at " in caplog.text
         await reader.close()
 
 
@@ -85,11 +86,14 @@ async def test_credit_that_arrives_together_with_the_last_check_is_used():
         memory = member.node.memory
         (park,) = memory._watched
         memory.add(memory.responses, 64_000)
-        for _ in range(STALL_MS // CHECK_MS):
+        waiter = Reservation(memory, str, int)
+        assert not waiter.ask(1)
+        for _ in range(STALL_MS // CHECK_MS - 1):
             memory._check()
         slow.gives_credit = True
         park.__self__.add_credit(600)
         memory._check()
+        waiter.release()
         memory.add(memory.responses, -64_000)
         async with asyncio.timeout(60):
             assert await slow.until(len(PAYLOADS)) == PAYLOADS

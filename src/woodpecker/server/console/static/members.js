@@ -85,6 +85,7 @@ export function MembersPage() {
             ["Budget", (each) => bytes(each.memory.budget_bytes), "number"],
             ["Caches", held("caches"), "number"],
             ["Requests", held("requests"), "number"],
+            ["Slow requests", held("slow_requests"), "number"],
             ["Responses", held("responses"), "number"],
             ["Large responses", held("large_responses"), "number"],
             ["Archiving", held("archiving"), "number"],

@@ -14,8 +14,7 @@ and skips aborted batches. The node does this, so that clients of every version 
 A quota on reading pauses a consumer in the same way. It counts the messages that a filter leaves
 out too, because reading them costs as much [C310].
 
-So does a lack of memory. A consumer reserves before it reads, and until the outbox has its messages.
-If it must pause while memory is short, it drops what it has read, and reads that again later [C542].
+So does a lack of memory, which ``consumer_memory.py`` explains.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable
 from dataclasses import replace
-from functools import partial
 
 from msgspec import structs
 
@@ -41,9 +39,9 @@ from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.core.write.admission import gone
-from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
+from woodpecker.streaming.node.read.consumer_memory import ConsumerMemory
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
@@ -51,7 +49,6 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     outgoing_of,
     outgoing_of_entry,
 )
-from woodpecker.streaming.node.read.runs import RUN_BYTES
 from woodpecker.streaming.node.read.starts import FROM_FIRST_KEPT, Begin
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.serving import Serving
@@ -123,17 +120,14 @@ class ServedConsumer:
         self._wake = asyncio.Event()
         self._is_turn_scheduled = False
         self._quota = Reader(self._on_quota_turn, program)
-        self._budget = outbox.memory
         channel = serving.sequencer.fold.vchannels.get(wish.vcid)
-        name = partial("a consumer of {}".format, channel.name if channel else serving.name)
-        self._memory = Reservation(outbox.memory, name, self._continue_soon)
+        name = channel.name if channel else serving.name
+        self._memory = ConsumerMemory(outbox, name, self._continue_soon, self._park)
         # Where the held messages come from, without its content. None stands for the archive.
         self._source: Delivery[LogBatch] | None = None
         # The task sends this before it reads on.
         self._pending: Delivery[LogBatch] | None = None
         self._charged_bytes = 0  # to the quotas, for the held messages
-        # True from when it lets go of its memory until it may be able to send again.
-        self._is_parked = False
         self.sent = 0
 
     def start(self) -> None:
@@ -215,7 +209,6 @@ class ServedConsumer:
         self.is_ended = True
         self._held = self._unpacking = None
         self._quota.close()
-        self._release()
         self._memory.close()
         if last is not None:
             self._outbox.put(last)
@@ -231,30 +224,21 @@ class ServedConsumer:
         self.end(None)
         await cancel_and_wait(self._task)
 
-    # --- memory ---
+    # --- letting go of messages ---
 
     def _has_memory(self, size_bytes: int) -> bool:
         """Return whether it may take in this much. If not, it is resumed at its turn."""
-        if size_bytes + self._outbox.size_bytes <= self._budget.small_bytes or self.is_ended:
+        if self.is_ended or self._memory.covers(size_bytes):
             return True
-        if not (is_granted := self._memory.ask(size_bytes)):
-            self._reader.assembly.drop_content()
-        return is_granted
-
-    def _release(self) -> None:
-        self._budget.unwatch(self._park)
-        self._memory.release()
+        self._reader.assembly.drop_content()
+        return False
 
     def _settle_memory(self) -> None:
-        """In the tail buffer, keep the reservation only for messages that are held."""
-        if self._task is None and not self._memory.is_waiting:
-            if not self._is_holding:
-                self._release()
-            elif not self._budget.is_watched(self._park):
-                self._budget.watch(self._park, lambda: self.sent)
+        if self._task is None:
+            self._memory.settle(lambda: self.sent, is_holding=self._is_holding)
 
     def _park(self) -> None:
-        self._is_parked = self._held is not None or self._unpacking is None
+        self._memory.is_parked = self._held is not None or self._unpacking is None
         if self._task is not None:
             self._wake.set()
         elif self._held is not None:
@@ -262,16 +246,16 @@ class ServedConsumer:
             self._read_log(self._pending)
 
     def _unpark(self) -> None:
-        self._is_parked = False
+        self._memory.is_parked = False
         # If it were parked before its task runs, it would wait for what has just arrived.
         if self._task is not None:
-            self._budget.unwatch(self._park)
+            self._memory.end_pause()
 
     def _put_back(self) -> None:
         """Drop all that it has read, and arrange for the held messages to be read again."""
         held, source, self._held, self._unpacking = self._held, self._source, None, None
         self._reader.assembly.drop_content()
-        self._release()
+        self._memory.release()
         if held is None:
             return
         self._charge(-self._charged_bytes)
@@ -324,7 +308,7 @@ class ServedConsumer:
                 reader.resume_at(slot.number + 1, slot.end)
                 return
             if self._memory.size_bytes:
-                self._release()
+                self._memory.release()
         if reader.slot is None:
             self._read_log(None)
         elif reader.is_at_tail:
@@ -538,7 +522,7 @@ class ServedConsumer:
     def _read_log(self, delivery: Delivery[LogBatch] | None) -> None:
         """Start a task that completes ``delivery`` and then reads the log until it can attach."""
         self._reader.is_at_tail, self._pending = False, delivery
-        self._budget.unwatch(self._park)
+        self._memory.end_pause()
         self._serving.count_reading(1)
         self._task = self._serving.runtime.spawn(
             self._reading(), f"consumer {self.vcid} reads {self._serving.name}"
@@ -554,7 +538,7 @@ class ServedConsumer:
             self.refuse(refusal_from(error))
         finally:
             self._task = self._pending = None
-            self._release()
+            self._memory.release()
             self._serving.count_reading(-1)
         self._turn()
 
@@ -564,12 +548,12 @@ class ServedConsumer:
         try:
             if self._pending is not None and self._memory.is_waiting:
                 self._pending = _emptied(self._pending)
-            while (self._is_parked or self._memory.is_waiting) and not self.is_ended:
+            while (self._memory.is_parked or self._memory.is_waiting) and not self.is_ended:
                 await self._sleep()
             if self._pending is not None and not self.is_ended:
                 await self._complete(self._pending)
                 await self._sent_all()
-                self._release()
+                self._memory.release()
             while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
                 await self._wait_to_read()
@@ -578,7 +562,7 @@ class ServedConsumer:
                 elif not await reader.skip_unneeded():
                     await self._send_run()
                 if not self._memory.is_waiting:
-                    self._release()
+                    self._memory.release()
                 self._after_taking()
         except _LetGo:
             return False
@@ -595,12 +579,12 @@ class ServedConsumer:
     async def _wait_to_read(self) -> None:
         """Wait for room in the outbox, for the quotas, and last of all for memory."""
         if self._outbox.size_bytes >= OUTBOX_BYTES:
-            self._release()
+            self._memory.release()
             await self._outbox.wait_below(OUTBOX_BYTES)
         while not self._has_quota and not self.is_ended:
-            self._release()
+            self._memory.release()
             await self._sleep()
-        while not self._has_memory(min(RUN_BYTES, self._budget.responses.step_bytes)):
+        while not self._has_memory(self._memory.run_bytes):
             await self._sleep()
 
     async def _send_run(self) -> None:
@@ -667,16 +651,7 @@ class ServedConsumer:
 
     async def _wait(self) -> None:
         """Wait with a block or messages in memory. Raises: _LetGo: others need that memory."""
-        line, size_bytes = self._budget.responses, self._memory.size_bytes
-        # A large message costs too much to read again, unless its client has really stopped.
-        if line.is_short and 0 < size_bytes <= line.step_bytes:
-            self._park()
-        if not self._is_parked:
-            if size_bytes:
-                self._budget.watch(self._park)
-            await self._sleep()
-            self._budget.unwatch(self._park)
-        if self._is_parked and not self.is_ended:
+        if not await self._memory.keep_during(self._sleep) and not self.is_ended:
             self._put_back()
             raise _LetGo
 
