@@ -12,6 +12,7 @@ from typing import Any
 from woodpecker.host.memory import READ_AHEAD, WINDOWS, WINDOWS_MOST_BYTES, available_bytes
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.streaming.codec.records import PCHANNELS
+from woodpecker.streaming.core.archive.key_map import keys_within
 from woodpecker.streaming.core.archive.pacing import FEWEST_UPLOADS
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -68,6 +69,8 @@ def streaming_within(
         name: min(getattr(settings, name), max(LEAST_BYTES, size_bytes))
         for name, size_bytes in most.items()
     }
+    map_bytes = part_bytes(budget, Purpose.TIDYING) - OBJECT_COPIES * less["archive_object_bytes"]
+    less["compaction_max_keys"] = min(settings.compaction_max_keys, keys_within(map_bytes))
     return replace(settings, **less)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from woodpecker.host.memory import available_bytes
 from woodpecker.server.memory import JOURNAL, journal_within, memory_of, streaming_within
+from woodpecker.streaming.core.archive.key_map import map_bytes
 from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.settings import DEFAULTS
 
@@ -42,6 +43,8 @@ def test_the_budgets_leave_room_and_the_buffers_fit_their_parts(mib: int, worker
     assert stream.tail_bytes <= stream.budget_bytes
     assert 16 * stream.queue_bytes <= workers * stream.budget_bytes / 4
     assert most_uploads(stream) * stream.archive_object_bytes <= stream.budget_bytes / 4
+    compaction_bytes = map_bytes(stream.compaction_max_keys) + 2 * stream.archive_object_bytes
+    assert compaction_bytes <= stream.budget_bytes / 4
 
 
 def test_two_gibibytes_are_enough_for_the_full_sizes() -> None:

@@ -1,7 +1,7 @@
 """How a process divides its budget of memory. ``node/memory.py`` carries these rules out.
 
 [C540] Each use has a part of the budget that no other use can take, and caches fill whatever is not
-in use. Archiving therefore never waits for clients, nor do producers wait for consumers. Small
+in use. Archiving therefore never waits for clients or tidying, nor producers for consumers. Small
 requests and responses, such as heartbeats and commits, need no reservation at all.
 
 [C541] As a part fills, responses get smaller. Once it is full, clients wait in the order in which
@@ -45,17 +45,19 @@ class Purpose(StrEnum):
     RESPONSES = "responses"
     LARGE_RESPONSES = "large_responses"
     ARCHIVING = "archiving"
+    TIDYING = "tidying"  # merging, moving and compacting slices
     TRANSFERS = "transfers"
     READ_AHEAD = "read_ahead"
 
 
-# With all parts full, the budget is exceeded by a fifth, for which ``server/memory.py`` leaves room.
+# With all parts full, the budget is exceeded by 44%, for which ``server/memory.py`` leaves room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
     Purpose.SLOW_REQUESTS: 1 / 32,
     Purpose.RESPONSES: 1 / 8,
     Purpose.LARGE_RESPONSES: 1 / 8,
     Purpose.ARCHIVING: 1 / 4,
+    Purpose.TIDYING: 1 / 4,
     Purpose.TRANSFERS: 1 / 4,
     Purpose.READ_AHEAD: 1 / 8,
 }

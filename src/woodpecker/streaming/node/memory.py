@@ -1,14 +1,15 @@
 """The one budget of memory of a node and its Kafka port. ``core/memory.py`` has the rules.
 
-Clients' requests and responses take a ``Reservation``. Writers, archiving and transfers never wait
-here: ``server/memory.py`` sizes them to fit their parts, and the budget measures what they hold.
+Clients' requests and responses take a ``Reservation``. Background work uses ``reserve``.
+Transfers never wait: they borrow what is free in their part, through ``host/memory.py``.
 The caches of ``read/tail.py`` get the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from itertools import count
 
 from msgspec import Struct
@@ -76,6 +77,10 @@ class MemoryBudget:
         self.requests, self.responses, self._large = self._lines.values()
         slow_bytes = rules.part_bytes(limit_bytes, Purpose.SLOW_REQUESTS)
         self.slow_requests = self._lines[Purpose.SLOW_REQUESTS] = Line[Reservation](slow_bytes)
+        for purpose in (Purpose.ARCHIVING, Purpose.TIDYING):
+            self._lines[purpose] = Line(rules.part_bytes(limit_bytes, purpose))
+        self.archiving = self._lines[Purpose.ARCHIVING]
+        self.frame_bytes = 0  # the part of ``requests`` that native frames hold
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
         self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
         self.fit_caches: Callable[[], None] = lambda: None
@@ -93,9 +98,34 @@ class MemoryBudget:
 
     @property
     def is_unreserved(self) -> bool:
-        """Whether no client holds anything, waits or is watched."""
+        """Whether nobody holds anything, waits or is watched."""
         lines = self._lines.values()
         return not self._watched and not any(line.held_bytes or line.waiting for line in lines)
+
+    async def acquire(self, purpose: Purpose, size_bytes: int) -> Reservation:
+        """Do the same as ``reserve``, for work that ends in another task. Release the result."""
+        turn = asyncio.Event()
+        reservation = Reservation(self, lambda: purpose.value, turn.set, line=self._lines[purpose])
+        try:
+            if not reservation.ask(size_bytes):
+                await turn.wait()
+        except asyncio.CancelledError:
+            reservation.release()
+            raise
+        return reservation
+
+    @asynccontextmanager
+    async def reserve(self, purpose: Purpose, size_bytes: int) -> AsyncIterator[None]:
+        """Wait in turn for memory for archiving or tidying, and hold it during the block.
+
+        No size is refused. Ask for everything at once, because a block that waits for another
+        reservation of the same purpose can deadlock [C541].
+        """
+        reservation = await self.acquire(purpose, size_bytes)
+        try:
+            yield
+        finally:
+            reservation.release()
 
     def report(self) -> MemoryReport:
         """Say what holds the memory, and who waits for it."""
@@ -214,6 +244,7 @@ class Reservation:
     Args:
         name: describes the client to an operator.
         on_turn: is called when a wait has ended. It must only schedule work.
+        line: the part that pays, if it is for background work.
 
     Attributes:
         size_bytes: what it covers or, while it ``is_waiting``, what it has asked for.
@@ -222,14 +253,14 @@ class Reservation:
 
     def __init__(
         self, budget: MemoryBudget, name: Callable[[], str], on_turn: Callable[[], object],
-        *, is_request: bool = False,
+        *, is_request: bool = False, line: Line[Reservation] | None = None,
     ) -> None:  # fmt: skip
         self.name = name
         self.size_bytes = 0
         self.is_waiting = False
         self._budget = budget
         self._on_turn = on_turn
-        self.request_line = budget.requests if is_request else None
+        self.request_line = budget.requests if is_request else line
         self._line = budget.responses
         self._cost_bytes = self._ticket = 0
 

@@ -89,6 +89,7 @@ export function MembersPage() {
             ["Responses", held("responses"), "number"],
             ["Large responses", held("large_responses"), "number"],
             ["Archiving", held("archiving"), "number"],
+            ["Tidying", held("tidying"), "number"],
             ["Transfers", held("transfers"), "number"],
             ["Read-ahead", held("read_ahead"), "number"],
             ["Waiting clients", (each) => count(each.memory.waiting), "number"],

@@ -12,6 +12,16 @@ LOAD = 0.72  # this fits four million keys into 128 MiB
 _HALVES = struct.Struct("<QQ").unpack
 
 
+def map_bytes(max_keys: int) -> int:
+    """Return the size of a map for this many keys."""
+    return (int(max_keys / LOAD) + 1) * SLOT_BYTES
+
+
+def keys_within(size_bytes: int) -> int:
+    """Return how many keys a map of this size can hold."""
+    return int((size_bytes // SLOT_BYTES - 1) * LOAD)
+
+
 class KeyMap:
     """Maps keys to offsets in one flat hash table with linear probing.
 
@@ -22,7 +32,7 @@ class KeyMap:
 
     def __init__(self, max_keys: int, salt: bytes) -> None:
         self._room = max_keys
-        self._slots = int(max_keys / LOAD) + 1
+        self._slots = map_bytes(max_keys) // SLOT_BYTES
         self._memory = mmap.mmap(-1, self._slots * SLOT_BYTES, access=mmap.ACCESS_COPY)
         # Each slot has the two halves of the hash, and the offset plus one, or 0 if it is free.
         self._words = memoryview(self._memory).cast("Q")

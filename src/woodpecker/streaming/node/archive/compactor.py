@@ -11,8 +11,10 @@ from msgspec import structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.compaction import NEVER, Due, what_is_due
+from woodpecker.streaming.core.archive.key_map import map_bytes
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged, hold_of
 from woodpecker.streaming.node.archive.merging import in_portions
 from woodpecker.streaming.node.archive.pace import ArchivePace
@@ -47,7 +49,10 @@ class Compactor:
         due, debt = await self._jobs(), leader.archive.figures.compacting
         debt.set(sum(job.size_bytes for job in due))
         for jobs in in_portions(due, most_bytes):
-            async with leader.context.archive_budget.tidying:
+            async with (
+                leader.context.archive_budget.tidying,
+                leader.context.budget.memory.reserve(Purpose.TIDYING, self._memory_bytes(jobs)),
+            ):
                 loaded: Mapping[tuple[int, int], memoryview] = {}
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
                     slices = (one for job in jobs for one in job.due.to_read)
@@ -57,6 +62,13 @@ class Compactor:
                         await self._compact(job, loaded, output)
                         debt.pay(job.size_bytes)
                     await output.flush()
+
+    def _memory_bytes(self, jobs: list[_Job]) -> int:
+        """Return the size of the largest key map, and of the old and new slices that are held."""
+        settings = self._leader.settings
+        keys = max(sum(one.messages for one in job.due.dirty) for job in jobs)
+        slices_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
+        return map_bytes(min(keys, settings.compaction_max_keys)) + 2 * slices_bytes
 
     async def _jobs(self) -> list[_Job]:
         sequencer, jobs = self._leader.sequencer, []

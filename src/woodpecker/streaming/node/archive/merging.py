@@ -14,6 +14,7 @@ from woodpecker.observability import names
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
 from woodpecker.streaming.core.archive.records import Replacement, Slice
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -90,9 +91,13 @@ class Merger:
         portions = sorted(self._portions(jobs), key=lambda some: _size_class(some[0]))
         debt.set(other_debt_bytes + sum(job.size_bytes for some in portions for job in some))
         for some in portions:
-            async with leader.context.archive_budget.tidying:
+            size_bytes = sum(job.size_bytes for job in some)
+            async with (
+                leader.context.archive_budget.tidying,
+                leader.context.budget.memory.reserve(Purpose.TIDYING, 2 * size_bytes),
+            ):
                 await self._write_object(some)
-            debt.pay(sum(job.size_bytes for job in some))
+            debt.pay(size_bytes)
             if leader.runtime.monotonic_ms() >= until_ms:
                 return
 

@@ -13,6 +13,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.archive import pacing, timing
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.portions import Portions
 from woodpecker.streaming.node.archive.rounds import Goal, Round
@@ -111,6 +112,8 @@ class Pipeline:
             self._uploads += 1
             upload = stack.enter_context(ExitStack())
             upload.callback(self._end_upload)
+            memory, size_bytes = leader.context.budget.memory, leader.settings.archive_object_bytes
+            upload.callback((await memory.acquire(Purpose.ARCHIVING, size_bytes)).release)
             await self._gather(one, scan)
             held = stack.pop_all()
 

@@ -67,7 +67,11 @@ class TailBudget:
         self.room_bytes = min(limit_bytes, memory.limit_bytes)
         memory.fit_caches = self.fit
         memory.meters[Purpose.CACHES].append(lambda: self.size_bytes - self._counted_loan_bytes)
-        memory.meters[Purpose.ARCHIVING].append(lambda: self._lent_bytes)
+        # A round's last message can take it beyond what it has reserved.
+        rounds = memory.archiving
+        memory.meters[Purpose.ARCHIVING].append(
+            lambda: max(0, self._lent_bytes - rounds.held_bytes)
+        )
 
     def open(self, next_seq: int, visible: Callable[[], int]) -> Tail:
         """Create the tail buffer of a log whose acknowledged end is ``next_seq``.
