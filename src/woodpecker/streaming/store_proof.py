@@ -9,6 +9,7 @@ stream or call has failed, for another process may be there since.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
@@ -26,7 +27,10 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
 from woodpecker.streaming.requests import Prove, Release, Request
 
-PROOF_TIMEOUT_MS = 5_000
+PROOF_TIMEOUT_MS, LONGEST_PROOF_MS = 5_000, 30_000
+# A proof reads and writes the store, and may wait for an earlier one that does the same.
+REQUESTS_PER_PROOF = 4
+REMEMBERED_TIMEOUTS = 100
 COMMAND_TIMEOUT_MS = 2_000  # a person waits
 BEAT_TIMEOUT_MS = 8_000.0  # members that give no proofs beat every three seconds
 
@@ -92,6 +96,7 @@ class ProvenDialer:
         self._runtime = runtime
         self._proven: set[str] = set()
         self._asking: dict[str, asyncio.Task[Refused | None]] = {}
+        self._timed_out: deque[str] = deque(maxlen=REMEMBERED_TIMEOUTS)
         self._has_ended = False
         self.unanswered: dict[str, float] = {}
 
@@ -159,14 +164,30 @@ class ProvenDialer:
 
     async def has_our_store(self, endpoint: Endpoint) -> bool:
         """Ask whoever is there now; an endpoint of the dialer below. Raises: Refused, Unavailable."""
+        timeout_ms = await self._patience_ms(endpoint.address)
         try:
-            proven = await endpoint.call(Prove(), timeout_ms=PROOF_TIMEOUT_MS)
+            proven = await endpoint.call(Prove(), timeout_ms=timeout_ms)
         except Refused as error:
+            if error.refusal.kind is ErrorCode.UNKNOWN:
+                self._timed_out.append(endpoint.address)
             if error.refusal.kind is ErrorCode.INVALID:  # it is too old to know the question
                 return await self._beats(endpoint.address)
             raise
         proof = Proof(process=proven.process, token=proven.token)
         return await is_same_store(self._store, proof)
+
+    async def _patience_ms(self, address: str) -> int:
+        """Return a proof's time limit. After a timeout, it allows for the store's latency.
+
+        A long limit for every proof would delay the search for a dead coordinator's successor.
+        """
+        if address not in self._timed_out:
+            return PROOF_TIMEOUT_MS
+        self._timed_out.remove(address)
+        began_ms = self._runtime.monotonic_ms()
+        await self._store.get(COORDINATOR.path)
+        store_ms = REQUESTS_PER_PROOF * (self._runtime.monotonic_ms() - began_ms)
+        return min(PROOF_TIMEOUT_MS + int(store_ms), LONGEST_PROOF_MS)
 
     async def _beats(self, address: str) -> bool:
         """Whether a record with that address is being written: in a copy all stand still."""

@@ -15,6 +15,7 @@ from woodpecker.streaming.requests import DescribeCluster, Done, Proven
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.services import Services
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
 class Coordinator:
@@ -29,8 +30,8 @@ class Coordinator:
 class Town:
     """One process at "there", and somebody with a store of his own who found its address."""
 
-    def __init__(self, *, gives_proofs: bool = True) -> None:
-        self.runtime = SystemRuntime()
+    def __init__(self, *, gives_proofs: bool = True, runtime=None) -> None:
+        self.runtime = runtime or SystemRuntime()
         self.network = MemoryNetwork(self.runtime)
         self.store = MemoryMetadata(self.runtime)
         self.coordinator = Coordinator()
@@ -101,3 +102,22 @@ async def test_an_old_process_shows_itself_by_its_beats(monkeypatch) -> None:
     beating = town.runtime.spawn(beat(), "beat")
     assert await town.endpoint(town.store).call(DescribeCluster()) == Done()
     beating.cancel()
+
+
+@on_virtual_time
+async def test_a_slow_store_does_not_keep_members_apart(monkeypatch) -> None:
+    town = Town(runtime=VirtualRuntime())
+
+    def slowed(call):
+        async def later(*args, **options):
+            await town.runtime.sleep_ms(4_000)
+            return await call(*args, **options)
+
+        return later
+
+    for name in ("get", "put"):
+        monkeypatch.setattr(town.store, name, slowed(getattr(town.store, name)))
+    endpoint = town.endpoint(town.store)
+    with pytest.raises(Refused):
+        await endpoint.call(DescribeCluster())
+    assert await endpoint.call(DescribeCluster()) == Done()
