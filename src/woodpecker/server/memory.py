@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -26,6 +26,8 @@ JOURNAL_SHARE = 1 / 16
 OBJECT_COPIES = 2  # an object of the archive is read back while it is still in memory
 LEAST_BYTES, LEAST_BUDGET_BYTES = 1 << 20, 64 << 20
 MOST_QUEUES = 16
+# A narrow window slows distant producers that have no direct connection.
+NARROW_WINDOW_BYTES, WIDE_WINDOWS_FROM_BYTES = 128 << 10, 2 << 30
 _NODE = NodeSettings(node="any")
 JOURNAL = {"queue_max_bytes": _NODE.queue_max_bytes, "cache_bytes": _NODE.cache_bytes}
 
@@ -72,6 +74,29 @@ def streaming_within(
     map_bytes = part_bytes(budget, Purpose.TIDYING) - OBJECT_COPIES * less["archive_object_bytes"]
     less["compaction_max_keys"] = min(settings.compaction_max_keys, keys_within(map_bytes))
     return replace(settings, **less)
+
+
+def lowered_settings(
+    asked: StreamSettings, fitted: StreamSettings, available: int
+) -> Iterator[str]:
+    """Yield a warning for each size that somebody has set, and that does not fit."""
+    if asked.memory_bytes is not None and asked.memory_bytes > available:
+        yield (
+            f"streaming.memory_bytes is lowered from {asked.memory_bytes} to {available}, which is "
+            "all that this machine or container has; lower the setting, or add memory"
+        )
+    is_lowered = asked.tail_bytes // asked.workers > fitted.tail_bytes
+    if is_lowered and asked.tail_bytes != DEFAULTS.tail_bytes:
+        yield (
+            f"streaming.tail_bytes is lowered from {asked.tail_bytes} to "
+            f"{fitted.tail_bytes * asked.workers}, which is the whole budget of memory; lower the "
+            "setting, or give the server more memory"
+        )
+
+
+def window_within(available: int) -> int | None:
+    """Return ``GrpcSettings.window_bytes`` for a worker. No budget counts those windows."""
+    return NARROW_WINDOW_BYTES if available < WIDE_WINDOWS_FROM_BYTES else None
 
 
 def journal_within(values: Mapping[str, Any], available: int) -> dict[str, Any]:

@@ -203,3 +203,10 @@ def test_what_was_not_chosen_suits_the_store_and_what_was() -> None:
     assert alone_with({"session_ttl_ms": 9_000}, BUCKET_SETTINGS).beat_ms == 3_000
     assert alone_with({"beat_ms": 20_000}, BUCKET_SETTINGS).session_ttl_ms == 60_000
     assert alone_with({"tail_bytes": 7}, DEFAULTS).tail_bytes == 7
+
+
+def test_explain_refuses_a_switch_as_the_server_does(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WOODPECKER_STREAMING_PUT_BUDGET", "maybe")
+    assert "put_budget='maybe': must be on or off" in cli.fails(3, "config", "explain")

@@ -8,9 +8,18 @@ from pathlib import Path
 import pytest
 
 from woodpecker.host.memory import available_bytes
-from woodpecker.server.memory import JOURNAL, journal_within, memory_of, streaming_within
+from woodpecker.server.console.findings import short_of_memory
+from woodpecker.server.memory import (
+    JOURNAL,
+    journal_within,
+    lowered_settings,
+    memory_of,
+    streaming_within,
+)
 from woodpecker.streaming.core.archive.key_map import map_bytes
 from woodpecker.streaming.core.archive.pacing import most_uploads
+from woodpecker.streaming.core.memory import MemoryPart, MemoryReport
+from woodpecker.streaming.requests import NodeInfo
 from woodpecker.streaming.settings import DEFAULTS
 
 MIB = 1 << 20
@@ -59,3 +68,22 @@ def test_settings_are_upper_bounds() -> None:
     assert streaming_within(chosen, 4096 * MIB, 16, has_journal=True).tail_bytes == 900 * MIB
     assert streaming_within(chosen, 256 * MIB, 16, has_journal=True).tail_bytes < 128 * MIB
     assert journal_within({**JOURNAL, "cache_bytes": 0}, 256 * MIB)["cache_bytes"] == 0
+
+
+@pytest.mark.parametrize("name", ["memory_bytes", "tail_bytes"])
+@pytest.mark.parametrize("mib", [100, 900])
+def test_only_a_setting_that_is_lowered_is_named(name: str, mib: int) -> None:
+    asked = replace(DEFAULTS, **{name: mib * MIB})
+    fitted = streaming_within(asked, 512 * MIB, 3, has_journal=True)
+    named = [text.split()[0] for text in lowered_settings(asked, fitted, 512 * MIB)]
+    assert named == [f"streaming.{name}"] * (mib > 512)
+
+
+@pytest.mark.parametrize(("purpose", "count"), [("requests", 1), ("tidying", 0)])
+def test_a_member_is_short_of_memory_if_clients_wait(purpose: str, count: int) -> None:
+    node = NodeInfo(
+        node="n1", incarnation="", address="", zone="", is_alive=True, draining=False, frozen=False,
+        pchannels=(), memory=MemoryReport(budget_bytes=9, parts=[MemoryPart(purpose=purpose, waiting=2)]),
+    )  # fmt: skip
+    said = [need.text.partition(".")[0] for need in short_of_memory([node])]
+    assert said == ["Member n1 is short of memory, and 2 clients wait for it"] * count

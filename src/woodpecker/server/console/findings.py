@@ -14,8 +14,9 @@ from woodpecker.server.console.health_notices import silent_journals
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import unmatched
 from woodpecker.streaming.core.cluster.mixture import Part
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.requests import ClusterState
+from woodpecker.streaming.requests import ClusterState, NodeInfo
 
 MOST_RULES = 10
 
@@ -58,6 +59,7 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     survey = seen.survey
     unreachable = [one for one in seen.journals if one.node not in seen.answering]
     found = [] if seen.state is None else needs_of(seen.state, seen.journals)
+    found += [] if seen.state is None else short_of_memory(seen.state.nodes)
     found += silent_journals(unreachable, seen.now_ms, PROBLEM)
     if survey.stop_reason:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
@@ -69,6 +71,21 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     if may_see_rules and survey.rules is not None and survey.token_prefixes is not None:
         found += _of_rules(survey.rules, survey.token_prefixes)
     return by_level([*found, *mode_needs(seen.parts), *_of_machines(seen)])
+
+
+def short_of_memory(nodes: Sequence[NodeInfo]) -> Iterator[Need]:
+    """Name the members at which clients wait for memory. Background work does so routinely."""
+    for node in nodes:
+        parts = node.memory.parts if node.memory and node.is_alive else ()
+        background = (Purpose.ARCHIVING, Purpose.TIDYING)
+        if waiting := sum(part.waiting for part in parts if part.purpose not in background):
+            who = "1 client waits" if waiting == 1 else f"{waiting} clients wait"
+            yield Need(
+                level=NOTICE,
+                text=f"Member {node.node} is short of memory, and {who} for it. If this lasts, "
+                "give it more memory or add a member.",
+                command="woodpecker docs members",
+            )
 
 
 def share_a_machine(journals: Collection[str], members: Sequence[NodeRecord]) -> bool:

@@ -29,10 +29,12 @@ from woodpecker.server import process
 from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.http import Site
 from woodpecker.server.memory import (
+    lowered_settings,
     memory_of,
     pchannels_to_fit,
     share_with_transfers,
     streaming_within,
+    window_within,
 )
 from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.existing_logs import unapplied_options
@@ -57,6 +59,7 @@ from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.standalone import settings_for
 from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
+from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.nearby import NearbyDialer
 
@@ -119,7 +122,7 @@ class StreamingRole:
         settings, parts, runtime = self._settings, process.parts, process.runtime
         parts.push_async_callback(process.close_workers)
         network = self._network = MemoryNetwork(runtime)
-        listening = _make_server(settings.listen, runtime, settings.access)
+        listening = _make_server(settings.listen, runtime, settings.access, _window_of(settings))
         parts.push_async_callback(listening.close)
         store = await process.store()
         address = self._address = settings.advertise or listening.address
@@ -215,9 +218,11 @@ class StreamingRole:
             return stream  # Worker 1 has done the rest.
         stream = replace(stream, workers=settings.workers)
         pchannels = await queues_of(process, stream)
-        return streaming_within(
-            stream, memory_of(stream), pchannels, has_journal=bool(settings.roles.host)
-        )
+        available, has_journal = memory_of(stream), bool(settings.roles.host)
+        fitted = streaming_within(stream, available, pchannels, has_journal=has_journal)
+        for warning in lowered_settings(stream, fitted, available):
+            _log.warning("%s", warning)
+        return fitted
 
     @property
     def settings(self) -> ProcessSettings:
@@ -432,13 +437,20 @@ def _direct_port(settings: ProcessSettings) -> int | None:
     return settings.direct_port or (0 if is_local else None)
 
 
-def _make_server(address: str, runtime: Runtime, access: Access) -> GrpcServer:
+def _window_of(settings: ProcessSettings) -> int | None:
+    stream = settings.stream or StreamSettings(memory_bytes=settings.chosen.get("memory_bytes"))
+    return window_within(memory_of(stream) // settings.workers)
+
+
+def _make_server(
+    address: str, runtime: Runtime, access: Access, window_bytes: int | None = None
+) -> GrpcServer:
     try:
         import_grpc()
         from woodpecker.streaming.transport.grpc_server import GrpcServer
     except ImportError as error:
         raise InvalidRequest(HOW_TO_GET_GRPC) from error
-    return GrpcServer(address, runtime, access)
+    return GrpcServer(address, runtime, access, GrpcSettings(window_bytes=window_bytes))
 
 
 def _role(roles: Roles) -> str:

@@ -24,6 +24,8 @@ class GrpcSettings:
         reconnect_ms: the longest pause between two attempts to connect.
         connect_ms: the limit for one attempt. TLS needs at least four round trips.
         direct_from_bytes: a stream that has carried this much asks for a direct connection.
+        window_bytes: what a server takes in on a stream that it is not reading. With None, gRPC
+            chooses 4 MiB or more.
     """
 
     max_frame_bytes: int = 80 * MIB
@@ -36,6 +38,7 @@ class GrpcSettings:
     reconnect_ms: int = 1_000
     connect_ms: int = 10_000
     direct_from_bytes: int = 256 << 10
+    window_bytes: int | None = None
 
     def client_options(self) -> Options:
         """Return gRPC's options for a client's channels."""
@@ -55,7 +58,14 @@ class GrpcSettings:
 
     def server_options(self) -> Options:
         """Return gRPC's options for a server."""
+        window: Options = ()
+        if self.window_bytes is not None:
+            window = (
+                ("grpc.http2.bdp_probe", 0),
+                ("grpc.http2.lookahead_bytes", self.window_bytes),
+            )
         return (
+            *window,
             *self._common(),
             ("grpc.server_handshake_timeout_ms", self.handshake_ms),
             ("grpc.max_connection_idle_ms", self.idle_ms),
