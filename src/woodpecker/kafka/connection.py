@@ -41,7 +41,8 @@ HELD_MAX_BYTES = 48 << 20
 HELD_MAX_COUNT = 1000
 # A turn starts requests of this size, which are about 60 small ones and take about 2 ms.
 TURN_BYTES = 128 << 10
-# This limits the waiting batches with acks=0 of all disconnected clients together.
+# This limits the waiting batches with acks=0 of all disconnected clients together. A small
+# budget lowers it to its part for requests, but not below what one connection may hold.
 ORPHANED_MAX_BYTES = 256 << 20
 # A client that sends no request within this time is dropped, so that it keeps nobody out.
 FIRST_REQUEST_S = 30.0
@@ -204,20 +205,18 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _may_stay(self) -> bool:
         """Return whether there is memory for the batches of one more disconnected client."""
-        if sum(one.orphaned_bytes for one in self._shared.connections) <= ORPHANED_MAX_BYTES:
+        most_bytes = min(ORPHANED_MAX_BYTES, max(HELD_MAX_BYTES, self._memory.requests.limit_bytes))
+        if self._shared.budget.orphaned_bytes + self._held <= most_bytes:
+            self._shared.budget.note_orphaned(self, self._held)
+            self._memory.fit_caches()
             return True
         if self._waiting or self._current is not None:
             _log.warning(
                 "Kafka client %r at %s has left, and its waiting batches with acks=0 are dropped: "
                 "such batches already take more than %d bytes",
-                self.session.client, self.session.host, ORPHANED_MAX_BYTES,
+                self.session.client, self.session.host, most_bytes,
             )  # fmt: skip
         return False
-
-    @property
-    def orphaned_bytes(self) -> int:
-        """The size of the requests that are still held after the client has disconnected."""
-        return self._held if self._is_lost else 0
 
     @property
     def handler(self) -> asyncio.Task[None] | None:
@@ -459,7 +458,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._held -= started.popleft().size
         transport = self._transport
         if transport is None:
-            if not (started or self._waiting):
+            if started or self._waiting:
+                self._shared.budget.note_orphaned(self, self._held)
+            else:
                 self._leave()
         elif not transport.is_closing():
             if parts:
@@ -557,6 +558,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """Drop everything that refers to this connection, so that no garbage collection is needed."""
         self._is_closing = True
         self._shared.connections.pop(self, None)
+        self._shared.budget.note_orphaned(self, 0)
         self.session.producers.watchers = []
         self.session.free_connection = lambda: None
         self.session.heartbeats.unanswered = tuple

@@ -69,6 +69,15 @@ class RequestShares:
         # Requests other than Produce count with much more than their size, hence the limit.
         meters = self.memory.meters[Purpose.REQUESTS]
         meters.append(lambda: min(self.total.waiting, self._limits.waiting))
+        self.orphaned_bytes = 0
+        self._orphans: dict[Hashable, int] = {}
+        meters.append(lambda: self.orphaned_bytes)
+
+    def note_orphaned(self, connection: Hashable, size_bytes: int) -> None:
+        """Note what a connection still holds after its client has left."""
+        self.orphaned_bytes += size_bytes - self._orphans.pop(connection, 0)
+        if size_bytes:
+            self._orphans[connection] = size_bytes
 
     def admits(self, connection: Hashable, own: Held, most_bytes: int) -> bool:
         """Note what a connection holds now, and return whether it may read more."""

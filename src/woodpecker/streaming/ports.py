@@ -74,6 +74,29 @@ class BufferedStream(Protocol):
         """Return how much of the present frame the peer has yet to receive, if that is known."""
 
 
+class FrameMemory(Protocol):
+    """The memory for one large frame at a time."""
+
+    async def reserve(self, size_bytes: int, progress: Callable[[], int | None] | None) -> None:
+        """Wait until this size is covered. Call ``release`` later, even if this is cancelled.
+
+        Args:
+            progress: returns how much of the frame has arrived, if that is known. Once the frame is
+                complete, call again without this function.
+        """
+
+    def release(self) -> None:
+        """Return the memory. Idempotent."""
+
+
+@runtime_checkable
+class ReservingStream(Protocol):
+    """A ``Stream`` that allocates memory for the frames that it receives."""
+
+    def reserve_from(self, memory: FrameMemory) -> None:
+        """Reserve for each large frame, until the receiver asks for the frame after it."""
+
+
 class Endpoint(Protocol):
     """One address, from a client's side. Opening a stream does not wait for the other side."""
 

@@ -22,6 +22,7 @@ LOADS = {
     "large": loads.large,
     "stalled": loads.stalled,
     "producers": loads.producers,
+    "large-producers": loads.large_producers,
 }
 PATIENCE_S = 600
 

@@ -20,6 +20,7 @@ PARTITIONS, BATCHES, RECORDS = 48, 8, 12
 BATCH = batch(*(os.urandom(50_000) for _ in range(RECORDS)))
 END = BATCHES * RECORDS
 CROWD, LARGE_READERS, LARGE_BYTES = 200, 30, 60 << 20
+LARGE_WRITERS, LARGE_PART_BYTES = 60, 3 << 20
 WRITERS, WRITING_S, WRITTEN_BYTES_S = 64, 20, 60e6
 
 
@@ -177,3 +178,27 @@ async def producers(run, member):
     async with wp.streaming.connect(member.address) as client:
         channel = await client.create_channel("lasting", partitions=12)
         await asyncio.gather(*map(with_kafka, range(WRITERS)), *(natively() for _ in range(4)))
+
+
+async def large_producers(run, member):
+    """60 native producers each send a batch of 9 MiB at once, and then a message of 6 MiB."""
+    part = os.urandom(LARGE_PART_BYTES)
+    whole, ready = 2 * part, asyncio.Barrier(LARGE_WRITERS)
+
+    async def write(number):
+        async with (
+            wp.streaming.connect(member.address) as own,
+            (await own.open_channel(f"heavy:{number % 3}")).producer() as producer,
+        ):
+            await producer.send(b"first")
+            await ready.wait()
+            # The batch travels over gRPC, and the message on a direct connection.
+            await producer.send_many([part] * 3)
+            await producer.send(whole)
+            run.report.counts["large messages written"] += 1
+            # Idle connections must not keep their last frames.
+            await ready.wait()
+
+    async with wp.streaming.connect(member.address) as client:
+        await client.create_channel("heavy", partitions=3)
+    await asyncio.gather(*map(write, range(LARGE_WRITERS)))

@@ -89,7 +89,10 @@ async def test_what_clients_that_have_left_may_hold_in_memory_is_bounded(monkeyp
         for client in await limited(service), service.connect():
             send_all(client, acks=0)
             client.close()
-        await asyncio.sleep(30)
+        await asyncio.sleep(1)
+        assert 0 < service.server._shared.budget.orphaned_bytes <= 300_000
+        await asyncio.sleep(29)
+        assert service.server._shared.budget.orphaned_bytes == 0
         assert len(VALUES) <= len(await service.values("t")) < 2 * len(VALUES)
         assert "acks=0 are dropped" in caplog.text
 

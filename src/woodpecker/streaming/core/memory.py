@@ -50,7 +50,7 @@ class Purpose(StrEnum):
     READ_AHEAD = "read_ahead"
 
 
-# With all parts full, the budget is exceeded by 44%, for which ``server/memory.py`` leaves room.
+# With all parts full, the budget is exceeded by half, for which ``server/memory.py`` leaves room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
     Purpose.SLOW_REQUESTS: 1 / 32,

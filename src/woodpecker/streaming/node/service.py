@@ -15,7 +15,7 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests, work_frames
-from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
@@ -72,8 +72,9 @@ from woodpecker.streaming.node.unary_requests import (
     read_point,
     roll,
 )
+from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
-from woodpecker.streaming.ports import Dialer, Stream
+from woodpecker.streaming.ports import Dialer, ReservingStream, Stream
 from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
@@ -263,7 +264,7 @@ class StreamingNode:
         """Return what waits for the logs, apart from what transfers and Kafka's requests count."""
         leaders = [leader for owner in self._owners.values() if (leader := owner.serving)]
         queued = sum([max(0, one.sequencer.queued_bytes - one.borrowed_bytes) for one in leaders])
-        return max(0, queued - self.memory.requests.held_bytes)
+        return max(0, queued - self.memory.requests.held_bytes + self.memory.frame_bytes)
 
     @property
     def quotas(self) -> Quotas:
@@ -383,7 +384,11 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ProduceHello):
             raise _no_hello(hello)
-        await self._serve(hello, stream, ProduceStream, ForwardingProduce)
+        memory = None
+        if isinstance(stream, ReservingStream):
+            memory = FrameReservation(self.memory, PRINCIPAL.get().host, stream.cut)
+            stream.reserve_from(memory)
+        await self._serve(hello, stream, partial(ProduceStream, memory=memory), ForwardingProduce)
 
     async def consume(self, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
         """Serve one Consume stream until it ends. Raises: Refused: MOVED."""

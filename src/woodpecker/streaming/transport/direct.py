@@ -15,6 +15,8 @@ from struct import Struct
 from typing import cast
 
 from woodpecker.host.sockets import keep_alive, unsent_bytes
+from woodpecker.streaming.core.memory import SMALL_BYTES
+from woodpecker.streaming.ports import FrameMemory
 
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
@@ -46,11 +48,14 @@ class Direct(asyncio.BufferedProtocol):
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
 
-    async def read(self, max_bytes: int, take: Take | None = None) -> memoryview:
+    async def read(
+        self, max_bytes: int, take: Take | None = None, memory: FrameMemory | None = None
+    ) -> memoryview:
         """Return the next frame, which is valid until the next call.
 
         Args:
             take: is offered the small frames that arrive while this waits, which spares waking it.
+            memory: must cover a large frame before it is read. The caller releases it.
         """
         # One timer serves many frames, because a timer costs as much as a small frame.
         if self._shrinking is None and len(self._buffer) > LEAST_BYTES:
@@ -64,7 +69,21 @@ class Direct(asyncio.BufferedProtocol):
         if size_bytes > max_bytes:
             self.abort()
             raise ConnectionError(f"a frame of {size_bytes} bytes; the limit is {max_bytes}")
-        return await self._take(size_bytes)
+        if memory is None or size_bytes <= SMALL_BYTES:
+            return await self._take(size_bytes)
+        # A trickle of single bytes does not count as progress.
+        await memory.reserve(size_bytes, lambda: self._end // SMALL_BYTES)
+        self._replace_buffer(size_bytes)
+        frame = await self._take(size_bytes)
+        # A buffer that stayed for the next frame would outlive its reservation.
+        self._replace_buffer(0)
+        return frame
+
+    def _replace_buffer(self, size_bytes: int) -> None:
+        held = self._buffer[self._start : self._end]
+        self._buffer = memoryview(bytearray(max(size_bytes, len(held)) + LEAST_BYTES))
+        self._buffer[: len(held)] = held
+        self._start, self._end = 0, len(held)
 
     async def write(self, frame: bytes, *, has_more: bool = False) -> None:
         """Send a frame as soon as the network has accepted the earlier ones.

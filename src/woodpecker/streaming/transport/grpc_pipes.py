@@ -16,6 +16,7 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.transport.direct import Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
@@ -102,13 +103,20 @@ class FramePipes:
     async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""
         while data is not None:
+            if memory := (route.memory if len(data) > UNRESERVED_BYTES else None):
+                await memory.reserve(len(data), None)
             if self._decoding is None or len(data) <= SMALL_BYTES:
                 frame = self._decode(data)
             else:
                 frame = await self._decoding_work.run(self._decoding(data))
+            data = None
             if frame is not None:
                 await self.into.put(frame)
-            frame = data = None
+                frame = None
+                if memory:
+                    await self.into.wait_until_handled()
+            if memory:
+                memory.release()
             data = await route.read(self._take)
 
     def _take(self, data: memoryview) -> bool:

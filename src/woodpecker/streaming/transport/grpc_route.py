@@ -9,6 +9,9 @@
 
 The call stays open, because it identifies the client. If either connection breaks, the other is
 closed too.
+
+gRPC does not reveal the size of a frame before it has all of it in memory. A client therefore sends
+``COMING`` with the size before a large frame. Older servers ignore that as an unknown frame.
 """
 
 from __future__ import annotations
@@ -19,11 +22,14 @@ from typing import Any
 
 import grpc.aio
 
+from woodpecker.streaming.core.memory import SMALL_BYTES
+from woodpecker.streaming.ports import FrameMemory
 from woodpecker.streaming.transport.direct import Direct, Take
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 HEADER = "wp-direct"
 LEAVING = b"\xf8\x7f\x01"  # in protobuf this is field 2047, which no frame has
+COMING, COMING_BYTES = b"\xf5\x7f", 6  # field 2046, followed by a fixed32
 # Workers exchange many small frames, and gRPC costs CPU time for each, whatever its size.
 WORK_FRAME_BYTES = 8 << 10
 # So does a producer that sends single messages.
@@ -39,12 +45,14 @@ class GrpcRoute:
         least_frame_bytes: a smaller frame counts as this much towards ``busy``.
     Attributes:
         busy: set once the stream has carried enough to make a direct connection worthwhile.
+        memory: must cover a large frame before it is read. The reader releases it.
     """
 
     def __init__(
         self, call: Any, settings: GrpcSettings, *, is_client: bool, least_frame_bytes: int = 0
     ) -> None:
         self.busy = asyncio.Event()
+        self.memory: FrameMemory | None = None
         self._call = call
         self._settings = settings
         self._passed_bytes = 0
@@ -75,17 +83,28 @@ class GrpcRoute:
         """
         while True:
             if self._reads is not None:
-                if frame := await self._reads.read(self._settings.max_frame_bytes, take):
+                if frame := await self._reads.read(
+                    self._settings.max_frame_bytes, take, self.memory
+                ):
                     return frame
                 if self._is_client:
                     self._reads.abort()  # the server waits for that
                 self._reads = None
             data = await self._call.read()
+            if self.memory is not None and (size_bytes := _announced_bytes(data)):
+                data = await self._read_announced(size_bytes, self.memory)
             if data is grpc.aio.EOF:
                 return None
             if data != LEAVING:
                 return self._counted(data)
             self._reads, self._may_leave = self._direct, True
+
+    async def _read_announced(self, size_bytes: int, memory: FrameMemory) -> Any:
+        await memory.reserve(min(size_bytes, self._settings.max_frame_bytes), lambda: None)
+        data = await self._call.read()
+        if data is grpc.aio.EOF or len(data) <= SMALL_BYTES:
+            memory.release()
+        return data
 
     async def write(self, frame: bytes, *, has_more: bool = False) -> None:
         """Send a frame. See ``Direct.write`` for ``has_more``. Raises: ValueError: it is too large."""
@@ -93,6 +112,8 @@ class GrpcRoute:
             await self._call.write(LEAVING)
             self._writes = self._direct
         if self._writes is None:
+            if self._is_client and SMALL_BYTES < len(frame) <= self._settings.max_frame_bytes:
+                await self._call.write(COMING + len(frame).to_bytes(4, "little"))
             await self._call.write(self._counted(frame))
         elif len(frame) > self._settings.max_frame_bytes:
             raise ValueError(f"{len(frame)} bytes are more than {self._settings.max_frame_bytes}")
@@ -122,3 +143,10 @@ class GrpcRoute:
         if self._passed_bytes >= self._settings.direct_from_bytes:
             self.busy.set()
         return frame
+
+
+def _announced_bytes(data: Any) -> int:
+    """Return the size that a ``COMING`` frame announces, or 0 for anything else."""
+    if data is grpc.aio.EOF or len(data) != COMING_BYTES or not data.startswith(COMING):
+        return 0
+    return int.from_bytes(data[len(COMING) :], "little")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
 from urllib.parse import unquote
@@ -24,7 +25,7 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.ports import CONNECTION
+from woodpecker.streaming.ports import CONNECTION, FrameMemory
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import (
@@ -53,6 +54,8 @@ from woodpecker.streaming.transport.services import Services, StreamKind, ended,
 # gRPC reports a cancelled call first as closed by its client, and a moment later as cancelled.
 CLOSE_PAUSE_MS = 50
 GOODBYE_S = 0.5  # the time to notify clients of a shutdown, without which gRPC logs errors
+
+_IS_FORWARDED: ContextVar[bool] = ContextVar("is_forwarded", default=False)
 
 
 class GrpcServer:
@@ -157,8 +160,10 @@ class GrpcServer:
             await context.abort(code, str(error), ((SPEAKS, "1"),))
         if principal.token is not None:
             self._sessions.renew(principal, _session_of(context))
-        is_inner = principal.who.is_member and any(name == INNER for name, _ in headers)
+        says_inner = any(name == INNER for name, _ in headers)
+        is_inner = principal.who.is_member and says_inner
         caller = next((decode_caller(_text(value)) for name, value in headers if name == FOR), None)
+        _IS_FORWARDED.set(is_inner or (says_inner and self._authorizer.is_open))
         PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner).acting_for(caller))
 
     def _recheck_permissions(self) -> None:
@@ -261,6 +266,12 @@ class _ServerEnd:
     def unsent_bytes(self) -> int | None:
         return None if (direct := self._route.writes) is None else direct.unsent_bytes()
 
+    def reserve_from(self, memory: FrameMemory) -> None:
+        # A member holds memory until what it forwards is answered. If that had to wait here, two
+        # members could wait for each other.
+        if not _IS_FORWARDED.get():
+            self._route.memory = memory
+
     async def receive(self) -> Any:
         return await self._into.take()
 
@@ -289,6 +300,10 @@ class _ServerEnd:
             self._into.cut()
         except (grpc.aio.BaseError, ConnectionError):
             self.cut()
+        finally:
+            memory, self._route.memory = self._route.memory, None
+            if memory is not None:
+                memory.release()
 
     async def _first(self) -> Any:
         """Return the client's first frame. Raises: Refused: it did not arrive in time."""

@@ -36,6 +36,7 @@ class Pipe(Generic[Frame]):
         self._is_cut = False
         self._takes_more = True
         self._reason: Refused | None = None
+        self._handled: asyncio.Event | None = None
         self.is_closed = False
         self.handle: Callable[[Frame], bool] | None = None
 
@@ -73,6 +74,14 @@ class Pipe(Generic[Frame]):
         finally:
             self._senders -= 1
 
+    async def wait_until_handled(self) -> None:
+        """Wait until the receiver asks for more, or stops. Call this straight after ``put``."""
+        self._handled = asyncio.Event()
+        try:
+            await self._handled.wait()
+        finally:
+            self._handled = None
+
     async def take(self, handle: Callable[[Frame], bool] | None = None) -> Frame | None:
         """Return the next frame, or None after the last one.
 
@@ -83,6 +92,8 @@ class Pipe(Generic[Frame]):
             if wait_s is None or wait_s > 0:
                 if self._takes_more and not (self._frames or self._senders):
                     self.handle = handle
+                    if self._handled is not None:
+                        self._handled.set()
                 try:
                     await self._change(wait_s)
                 finally:
@@ -113,6 +124,8 @@ class Pipe(Generic[Frame]):
         """Drop the waiting frames and accept no more, because the receiver has stopped."""
         self._takes_more = False
         self._frames.clear()
+        if self._handled is not None:
+            self._handled.set()
         self.wake()
 
     def cut(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import field, replace
 
@@ -39,12 +40,14 @@ class _Session:
         aliases: by the logs that it may write to. Its first batch leaves only one.
         attaching: the client's frame, until all those logs have answered it.
         unanswered: the number of answers that the logs still owe.
+        forwarded: the sizes of its batches that a child has not answered, oldest first.
     """
 
     aliases: dict[str, Alias]
     attaching: Attach | None
     unanswered: int
     attached: dict[str, Attached] = field(default_factory=dict)
+    forwarded: deque[int] = field(default_factory=deque)
     refusals: list[Refusal] = field(default_factory=list)
 
 
@@ -124,11 +127,19 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
             tick = batch.grant_tick if alias.grant_tick is None else alias.grant_tick
             sequence = _shifted(batch.sequence, alias.shift)
             sent = structs.replace(batch, sequence=sequence, grant_tick=tick)
+            if log != self._leader.name and not self._has_ended:
+                session.forwarded.append(_size_of(batch.messages))
+                self._count(session.forwarded[-1])
             return await self._send({log: sent})
         # A session's answers must come in the order of its batches.
         await self._wait_for_answers(batch.session)
         await self._refuse(batch.session, batch.sequence, Refusal(kind=kind, message=text))
         return None
+
+    def _count(self, by_bytes: int) -> None:
+        """Count batches on their way to a child, so that further large frames wait unread."""
+        memory = self._leader.context.budget.memory
+        memory.add(memory.requests, by_bytes)
 
     async def _send(self, by_log: Mapping[str, ProduceUp]) -> ProduceUp | None:
         """Send the children their frames, and return the leader's."""
@@ -156,6 +167,8 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
             return frame if log == self._leader.name else None
         session = self._sessions[frame.session]
         session.unanswered -= 1
+        if session.forwarded:
+            self._count(-session.forwarded.popleft())
         self._answered.set()
         if isinstance(frame, Attached):
             session.attached[log] = frame
@@ -201,7 +214,14 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
         if not self._has_ended and any(one.unanswered for one in self._sessions.values()):
             self._client.cut()
         super()._end()
+        for session in self._sessions.values():
+            while session.forwarded:
+                self._count(-session.forwarded.pop())
         self._answered.set()
+
+
+def _size_of(messages: frames.Messages) -> int:
+    return sum(map(len, messages.payloads)) + sum(map(len, messages.keys))
 
 
 def _is_new(frame: Attach) -> bool:

@@ -55,6 +55,8 @@ class ForwardingStream(ABC, Generic[Down, Up]):
         while (frame := await self._client.receive()) is not None and not isinstance(frame, Close):
             if (own := await self._route(frame)) is not None:
                 return own
+            # An idle stream must not keep its last frame, which may be large.
+            del frame
         # The leader's Closed is the last frame, so the children have to finish first.
         self._is_closing = True
         await cancel_and_wait(*self._retries)

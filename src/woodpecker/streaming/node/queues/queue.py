@@ -30,6 +30,7 @@ from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
+from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout, Part
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
@@ -107,6 +108,8 @@ class Queue:
         self._offsets = leader.sequencer.fold.offsets
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
+        self._memory = Reservation(around.budget.memory, lambda: f"queue {name}", self.wake)
+        self._small_bytes = around.budget.memory.small_bytes
         self._listening = leader.listeners.join(self)
         self._begin()
 
@@ -165,6 +168,7 @@ class Queue:
         if not self._workers:
             self._drop_payloads()
             self._quota.leave()
+            self._memory.release()
 
     def _detach(self, state: Deliveries, number: int, first: int, return_by_ms: int) -> None:
         """Take back a worker's locks from an offset on, in steps if they are scattered."""
@@ -378,6 +382,9 @@ class Queue:
                 self._is_running = False
             if self.ended is not None:
                 return
+        # The workers' outboxes now count what was delivered.
+        if self._memory.size_bytes and not self._memory.is_waiting:
+            self._memory.release()
         if self._payloads is not None:
             self._payloads.charge()
         if (unfinished := state.unfinished) != self._counted:
@@ -405,6 +412,7 @@ class Queue:
         self.ended = why
         self._leader.listeners.leave(self, self._listening)
         self._quota.leave()
+        self._memory.close()
         self._drop_payloads()
         self._count(0)
         if self._timer is not None:
@@ -473,7 +481,7 @@ class Queue:
             return
         handouts = dispatch(
             state, self._payloads, self._workers, end=end, room=self.room, now_ms=self.now_ms(),
-            most_bytes=most_bytes,
+            most_bytes=most_bytes, small_bytes=self._small_bytes, reserve=self._reserve,
         )  # fmt: skip
         if rates and handouts:
             self._charge(rates, handouts)
@@ -483,6 +491,14 @@ class Queue:
                 for one in given:
                     self._leader.counts.delivered(self.vcid, one.end - one.first, one.cost_bytes)
                 worker.on_messages(given)
+
+    def _reserve(self, size_bytes: int, more_bytes: int) -> bool:
+        """Return whether a round of this size may grow. If not, the queue runs again in its turn."""
+        if not size_bytes or self._memory.is_waiting:
+            return self._memory.ask(more_bytes)
+        if not (is_covered := self._memory.grow(size_bytes + more_bytes)):
+            self.wake()
+        return is_covered
 
     def _charge(self, rates: Rates, handouts: Mapping[AttachedWorker, Sequence[Handout]]) -> None:
         for worker, given in handouts.items():
@@ -688,9 +704,9 @@ class AttachedWorker:
         return given if len(given) == 1 and first < end else merged(given)
 
 
-def dispatch(
+def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost each job
     state: Deliveries, payloads: Payloads, workers: Mapping[int, AttachedWorker], *, end: int, room: int,
-    now_ms: int, most_bytes: int,
+    now_ms: int, most_bytes: int, small_bytes: int, reserve: Callable[[int, int], bool],
 ) -> dict[AttachedWorker, list[Handout]]:  # fmt: skip
     """Lock messages for the workers with credit, and start to read what is missing.
 
@@ -698,7 +714,10 @@ def dispatch(
         end: nothing from this offset on may be delivered yet.
         room: how many more messages may be taken in [C86].
         most_bytes: what the quotas allow. The last handout may exceed it.
+        reserve: must agree before native workers get more than ``small_bytes`` together. Kafka's
+            connections reserve for themselves.
     """
+    size_bytes = 0
     handouts: dict[AttachedWorker, list[Handout]] = {}
     backlog = state.ready.count + max(0, end - state.next_unread)
     share, start, is_starved = rules.fair_share(backlog, len(state.credit)), 0, False
@@ -730,6 +749,10 @@ def dispatch(
         if part and not part.is_whole and payloads.skip_absent(chunk, part, first, last):
             continue
         count, cost_bytes = _portion(worker, chunk, part, last - first, share, most_bytes)
+        if not worker.is_kafka:
+            if size_bytes + cost_bytes > small_bytes and not reserve(size_bytes, cost_bytes):
+                break
+            size_bytes += cost_bytes
         last, most_bytes = first + count, most_bytes - cost_bytes
         deliveries = state.lock(number, first, last, now_ms)
         worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)

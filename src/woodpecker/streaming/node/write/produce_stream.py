@@ -49,6 +49,7 @@ from woodpecker.streaming.node.write.columns import (
     prepare,
     preparing,
 )
+from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.ports import Stream
 
 # The limit for one stream's unanswered requests, and separately for its unsent responses.
@@ -74,9 +75,13 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     """
 
     def __init__(
-        self, leader: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
+        self,
+        leader: PchannelLeader,
+        stream: Stream[frames.ProduceDown, frames.ProduceUp],
+        memory: FrameReservation | None = None,
     ) -> None:
         super().__init__(leader, stream, "Produce")
+        self._memory = memory
         self._sessions: dict[int, _Session] = {}
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
@@ -94,9 +99,13 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             batch_max_bytes=settings.batch_max_bytes,
             message_max_bytes=settings.message_max_bytes,
         )
+        if self._memory is not None:
+            self._memory.on_delay = self._keep_all_alive
         try:
             await self._run(ready)
         finally:
+            if self._memory is not None:
+                self._memory.on_delay = int
             await cancel_and_wait(self._receiving, self._proving)
 
     # --- notifications from the leader ---
@@ -118,6 +127,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         receive = self._receiver()
         while (frame := await receive()) is not None:
             if self._take_at_once(frame):
+                # An idle stream must not keep its last frame, which may be large.
+                del frame
                 continue
             while self._unanswered_bytes > CREDIT_BYTES:
                 self._answered.clear()
@@ -133,6 +144,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                     self._keep_alive(frame)
                 case frames.Close():
                     self._is_closing = True
+            del frame
             if self._is_closing:
                 break
         self._is_closing = True
@@ -164,16 +176,19 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._batch(batch, prepared, leader.sequencer.read_clock(), denied)
 
     async def _prepare(self, messages: frames.Messages) -> Prepared:
-        leader, steps = self._leader, preparing(messages, self._leader.settings)
+        steps = preparing(messages, self._leader.settings)
         while (prepared := self._work.attempt(steps)) is None:
-            # The client's signs of life wait behind this batch.
-            if opened := leader.sequencer.fold.open:
-                own = {(one.producer, one.epoch) for one in self._sessions.values()}
-                for txn, found in opened.items():
-                    if (found.producer, found.epoch) in own:
-                        leader.timers.touch(txn)
+            self._keep_all_alive()
             await self._work.spend(0)
         return prepared
+
+    def _keep_all_alive(self) -> None:
+        """Stand in for the client's signs of life, which wait behind a batch that is delayed here."""
+        if opened := self._leader.sequencer.fold.open:
+            own = {(one.producer, one.epoch) for one in self._sessions.values()}
+            for txn, found in opened.items():
+                if (found.producer, found.epoch) in own:
+                    self._leader.timers.touch(txn)
 
     def _close_if_answered(self) -> None:
         if self._is_closing and not self._unanswered_bytes:
