@@ -281,3 +281,19 @@ async def test_more_messages_than_microseconds_wait_for_the_clock(
                 ack = await producing.ack()
                 furthest = max(furthest, ack.tick + ack.count - 1 - sequencer.clock_us)
         assert furthest <= 1000 + 500
+
+
+@on_virtual_time
+async def test_a_gap_that_an_ack_has_overtaken_does_not_ask_for_the_acknowledged_batch(monkeypatch):
+    """A client would conclude that the leader has lost its session."""
+    async with one_node() as (cluster, member):
+        producing, proven = await produce(cluster, member), asyncio.Event()
+        await producing.put(b"0")
+        monkeypatch.setattr(member.leader, "prove", proven.wait)
+        delayed = producing.batch([b"1"])
+        await producing.send(b"2")
+        await producing.stream.send(delayed)
+        assert (await producing.ack()).sequence == 1
+        proven.set()
+        refusal = (await producing.refusal()).refusal
+        assert (refusal.kind, refusal.expected) == (ErrorCode.GAP, 2)

@@ -227,8 +227,19 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         if not refuse.needs_proof:
             self._refuse(session, sequence, refuse.refusal, cost)
             return
-        refused = _refused(session, sequence, refuse.refusal)
-        answer = self._reply(session, sequence, cost, lambda: refused)
+        sender = self._sessions.get(session)
+
+        def say() -> frames.BatchRefused:
+            refusal = refuse.refusal
+            # Acks do not wait for the proof. A client takes its session for lost if it is then
+            # asked for a batch that was acknowledged.
+            if refusal.kind is ErrorCode.GAP and sender is not None:
+                known = self._leader.sequencer.fold.sessions.get(sender.producer)
+                if known is not None and known.epoch == sender.epoch:
+                    refusal = replace(refusal, expected=min(sequence, known.last_sequence + 1))
+            return _refused(session, sequence, refusal)
+
+        answer = self._reply(session, sequence, cost, say)
 
         def settled(instead: Refusal | None) -> None:
             if instead is not None:
