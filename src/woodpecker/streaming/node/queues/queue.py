@@ -30,11 +30,11 @@ from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
-from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout, Part
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
+from woodpecker.streaming.node.queues.round_memory import RoundMemory
 from woodpecker.streaming.node.queues.source import STRETCH_BYTES, read_stretch, resolve_start
 from woodpecker.streaming.node.queues.starting import (
     as_refusals,
@@ -108,7 +108,7 @@ class Queue:
         self._offsets = leader.sequencer.fold.offsets
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
-        self._memory = Reservation(around.budget.memory, lambda: f"queue {name}", self.wake)
+        self._memory = RoundMemory(around.budget.memory, lambda: f"queue {name}", self.wake)
         self._small_bytes = around.budget.memory.small_bytes
         self._listening = leader.listeners.join(self)
         self._begin()
@@ -481,7 +481,7 @@ class Queue:
             return
         handouts = dispatch(
             state, self._payloads, self._workers, end=end, room=self.room, now_ms=self.now_ms(),
-            most_bytes=most_bytes, small_bytes=self._small_bytes, reserve=self._reserve,
+            most_bytes=most_bytes, small_bytes=self._small_bytes, reserve=self._memory.extend,
         )  # fmt: skip
         if rates and handouts:
             self._charge(rates, handouts)
@@ -491,14 +491,6 @@ class Queue:
                 for one in given:
                     self._leader.counts.delivered(self.vcid, one.end - one.first, one.cost_bytes)
                 worker.on_messages(given)
-
-    def _reserve(self, size_bytes: int, more_bytes: int) -> bool:
-        """Return whether a round of this size may grow. If not, the queue runs again in its turn."""
-        if not size_bytes or self._memory.is_waiting:
-            return self._memory.ask(more_bytes)
-        if not (is_covered := self._memory.grow(size_bytes + more_bytes)):
-            self.wake()
-        return is_covered
 
     def _charge(self, rates: Rates, handouts: Mapping[AttachedWorker, Sequence[Handout]]) -> None:
         for worker, given in handouts.items():
