@@ -13,6 +13,7 @@ MODULES = [
     "tests.faults.partial.scenarios",
     "tests.faults.scaling",
     "tests.faults.upgrades.members",
+    "tests.faults.upgrades.history",
     "tests.faults.upgrades.roles",
     "tests.faults.upgrades.spares",
     "tests.faults.splits",

@@ -16,3 +16,7 @@ OTHERS = ["upgrade-with-spares", "upgrade-uneven", "upgrade-roles", "roles-to-me
 @pytest.mark.parametrize("line", in_ci(ROLLING[-1:], ROLLING + OTHERS))
 def test_an_upgrade_loses_nothing(line, tmp_path):
     assert play(line, tmp_path).is_good
+
+
+def test_the_history_of_a_released_cluster_is_archived(tmp_path):
+    assert play("upgrade-to-archive", tmp_path).is_good
