@@ -20,8 +20,9 @@ from woodpecker.testing.servers.network import why_not
 pytestmark = pytest.mark.timeout(400)
 
 
-async def test_kills_of_nodes_and_writers(tmp_path: Path) -> None:
-    report = await cluster_kill_loop(tmp_path, kills=12, seed=1, command=AGAIN)
+@pytest.mark.parametrize("rest_ms", [60, pytest.param(0, marks=pytest.mark.slow)])
+async def test_kills_of_nodes_and_writers(tmp_path: Path, rest_ms: int) -> None:
+    report = await cluster_kill_loop(tmp_path, kills=12, seed=1, command=AGAIN, rest_ms=rest_ms)
     assert_good(report)
     counts = report.counts
     assert counts["kills of nodes"] > 0 and counts["kills of writers"] > 0

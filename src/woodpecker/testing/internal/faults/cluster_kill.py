@@ -46,12 +46,14 @@ async def cluster_kill_loop(
     only: Sequence[str] = (),
     mutant: str = "",
     of_members: bool = False,
+    rest_ms: int = 0,
 ) -> Report:
     """Kill nodes and writers, ``kills`` together. The directory must be empty.
 
     Args:
         only: names of the strikes on nodes that may happen (``nodes.STRIKES``); default: all.
         of_members: the nodes are whole members of a cluster.
+        rest_ms: lengthens the pauses between appends. With 0, writers may take all the CPU time.
     """
     place = RunStore(
         "quorum",
@@ -65,7 +67,7 @@ async def cluster_kill_loop(
     async with arena("kill loop, quorum", place, directory, seed=seed, command=command) as run:
         run.plant(mutant)
         await run.create(append_timeout_ms=APPEND_TIMEOUT_MS)
-        lives = Lives(run)
+        lives = Lives(run, rest_ms)
         struck = Nodes(run, lives, only)
         await lives.begin()
         rounds = 0

@@ -37,8 +37,8 @@ WAYS = (
 class Lives:
     """Writers that open the log again and again, so that one is at work whatever happens."""
 
-    def __init__(self, run: Arena) -> None:
-        self._run = run
+    def __init__(self, run: Arena, rest_ms: int = 0) -> None:
+        self._run, self._rest_ms = run, rest_ms
         self._rng = run.rng
         self._counts = run.report.counts
         self._writer: Worker | None = None
@@ -159,7 +159,7 @@ class Lives:
             reopen=True,
             resolve=True,
             producers=self._rng.randint(1, 6),
-            pace_ms=self._rng.choice((0, 1, 5, 20)),
+            pace_ms=self._rest_ms + self._rng.choice((0, 1, 5, 20)),
             big_share=self._rng.choice((0, 0, 0, 0.003)),
         )
 
