@@ -50,6 +50,7 @@ def test_the_values_of_an_older_chart_give_fixed_members():
     assert rendered("autoscaling=null") == rendered("members=3")
 
 
+@pytest.mark.slow
 def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tmp_path):
     sizes = "members=null,autoscaling.minMembers=1,autoscaling.maxMembers=5"
     objects, members, pod = rendered(f"{SCALING},{sizes},outside.domain=example.com")

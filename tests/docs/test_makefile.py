@@ -21,6 +21,7 @@ def _make(directory: Path, *words: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_an_environment_that_make_did_not_make_is_left_alone(tmp_path: Path) -> None:
     shutil.copy(ROOT / "Makefile", tmp_path)
     mine = tmp_path / ".venv" / "mine"

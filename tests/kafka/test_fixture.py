@@ -129,6 +129,7 @@ def test_the_manuals_configuration_and_markers(project):
     assert "4 passed" in run_pytest(project, "-W", "error", "--strict-markers")
 
 
+@pytest.mark.slow
 def test_wrong_markers_and_settings_are_named(project):
     (project / "test_a.py").write_text(MISTAKES)
     output = run_pytest(project, code=1)
@@ -186,6 +187,7 @@ def test_without_the_extra_the_fixture_says_how_to_get_it(project):
     assert "pip install 'woodpecker-wal[kafka]'" in run_pytest(project, code=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("system", ["macos", pytest.param("linux", marks=pytest.mark.slow)])
 def test_three_clients_under_xdist(project, system):
     count = size(3, full=100)

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.models.large import check_large
+from tests.models.large import check_large, with_few_costly
 
 from woodpecker.testing.internal.model.cases import Mutant, World
 from woodpecker.testing.internal.model.manifest.cases import MUTANTS, WORLDS
@@ -16,7 +16,7 @@ def name(case: World | Mutant) -> str:
     return case.name
 
 
-@pytest.mark.parametrize("world", [w for w in WORLDS if not w.is_large], ids=name)
+@pytest.mark.parametrize("world", with_few_costly([w for w in WORLDS if not w.is_large]), ids=name)
 def test_the_rules_hold_in_every_order_of_events(world: World) -> None:
     result = world.explore()
     assert result.is_complete, result.told()
@@ -29,7 +29,7 @@ def test_the_rules_hold_in_large_worlds(world: World) -> None:
     check_large(world)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=name)
+@pytest.mark.parametrize("mutant", with_few_costly(MUTANTS), ids=name)
 def test_a_rule_left_out_is_caught(mutant: Mutant) -> None:
     result = mutant.explore()
     assert result.fault is not None, f"not caught: {result.told()}"

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.models.large import check_large
+from tests.models.large import check_large, with_few_costly
 
 from woodpecker.testing.internal.model.cases import Mutant, World
 from woodpecker.testing.internal.model.quorum.cases import MUTANTS, WORLDS
@@ -19,7 +19,7 @@ def name(case: World | Mutant) -> str:
     return case.name
 
 
-@pytest.mark.parametrize("world", SMALL, ids=name)
+@pytest.mark.parametrize("world", with_few_costly(SMALL), ids=name)
 def test_the_rules_hold_in_every_order_of_events(world: World) -> None:
     result = world.explore()
     assert result.is_complete, result.told()
@@ -32,7 +32,7 @@ def test_the_rules_hold_in_large_worlds(world: World) -> None:
     check_large(world)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=name)
+@pytest.mark.parametrize("mutant", with_few_costly(MUTANTS), ids=name)
 def test_a_rule_left_out_is_caught(mutant: Mutant) -> None:
     result = mutant.explore()
     assert result.fault is not None, f"not caught: {result.told()}"

@@ -107,7 +107,7 @@ def random_rules(rng):
     return model, rules
 
 
-@pytest.mark.parametrize("seed", seeds(30, fast=3))
+@pytest.mark.parametrize("seed", seeds(10, fast=3, slow=20))
 @on_virtual_time
 async def test_every_decision_is_that_of_the_model(seed):
     rng, runtime = random.Random(seed), VirtualRuntime()

@@ -9,7 +9,7 @@ from tests.property import backup_histories as histories
 from tests.seeds import seeds
 
 
-@pytest.mark.parametrize("seed", seeds(10, slow=20))
+@pytest.mark.parametrize("seed", seeds(4, slow=26))
 def test_a_history_breaks_no_rule(seed):
     histories.run(seed)
 

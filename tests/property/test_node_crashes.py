@@ -242,7 +242,7 @@ async def live(world: World, node: Node) -> str:
     return how
 
 
-@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("seed", seeds(4, slow=6))
 def test_what_was_answered_holds_after_any_stop(seed):
     async def main() -> None:
         rng = random.Random(seed)

@@ -87,7 +87,7 @@ async def read_in_every_way(service, last):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", seeds(2, slow=4))
 @on_virtual_time
 async def test_every_reader_gets_past_whatever_is_accepted(seed):
     chance = random.Random(seed)

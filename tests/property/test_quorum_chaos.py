@@ -165,7 +165,7 @@ async def play(world: QuorumWorld, rng: random.Random) -> Story:
     return story
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=1))
+@pytest.mark.parametrize("seed", seeds(6, fast=1, slow=6))
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)
@@ -180,7 +180,7 @@ async def test_what_was_told_is_what_the_log_holds(seed: int):
         await story.check()
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_the_seeds_reach_every_outcome():
     """Together the runs tell every sort of answer and meet every trouble; else they check less than they say."""
     told: Counter[str] = Counter()

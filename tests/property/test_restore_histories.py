@@ -225,7 +225,7 @@ def search(caplog):
     return reached
 
 
-@pytest.mark.parametrize("seed", seeds(15, fast=0))
+@pytest.mark.parametrize("seed", seeds(6, slow=9))
 def test_a_restore_that_succeeds_equals_its_backup(seed, caplog):
     run(seed, caplog, set())
 

@@ -196,7 +196,7 @@ async def test_what_was_told_is_what_the_log_holds(seed: int):
         await story.check()
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_the_seeds_reach_every_outcome():
     """Together the runs above tell every sort of answer; else they check less than they say."""
     told: Counter[str] = Counter()

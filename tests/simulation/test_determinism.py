@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.seeds import drawn
 
 from woodpecker.testing.sim.run import run_seed
 
@@ -45,13 +46,14 @@ def test_one_seed_is_one_run_byte_for_byte() -> None:
     assert len(first.splitlines()) == len(SEEDS)
 
 
+@pytest.mark.slow
 def test_seeds_differ() -> None:
     lines = traces(1, 0).splitlines()
     assert len({line.split()[2] for line in lines}) == len(SEEDS)
 
 
 @pytest.mark.parametrize(
-    ("kind", "seed"), [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)]
+    ("kind", "seed"), drawn(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)])
 )
 def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> None:
     first: list[str] = []

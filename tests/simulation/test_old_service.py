@@ -28,7 +28,7 @@ from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
 from woodpecker.testing.sim.objects import SimObjectStore
 
 
-@pytest.mark.parametrize("seed", seeds(4))
+@pytest.mark.parametrize("seed", seeds(2, slow=2))
 def test_the_metadata_of_a_random_moment_loses_nothing(seed):
     run_seed(seed)
 

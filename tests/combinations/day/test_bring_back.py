@@ -64,6 +64,7 @@ def keep_producing(day, should_stop):
         day.produce(NEIGHBOUR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [CASE], ids=["three members"])
 def test_a_killed_restore_leaves_the_whole_topic_or_none(day):
     for step in (scenario.start, scenario.create):

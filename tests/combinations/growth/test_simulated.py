@@ -127,7 +127,7 @@ def simulate(scenario):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 6, CASES))
+@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 12, CASES))
 def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
     simulate(grow(mode, step, victims, tmp_path))
 
@@ -159,6 +159,6 @@ async def back_up_under_load(mode, directory):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("mode", ["quorum", "object"])
+@pytest.mark.parametrize("mode", drawn(1, ["quorum", "object"]))
 def test_a_backup_of_split_logs_under_load_has_whole_transactions(mode, tmp_path):
     simulate(back_up_under_load(mode, tmp_path))

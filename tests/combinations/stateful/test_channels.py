@@ -17,7 +17,7 @@ from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.node import quotas
 
 
-@pytest.mark.parametrize("seed", seeds(8, fast=1, slow=7))
+@pytest.mark.parametrize("seed", seeds(5, fast=1, slow=10))
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)

@@ -28,6 +28,7 @@ async def absent(_place):
     yield
 
 
+@pytest.mark.slow
 def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch):
     monkeypatch.setattr(overview, "PEERS", {"Absent": absent, "SQLite": sqlite.started})
     monkeypatch.setattr(overview, "STORES", {"Disk": overview.STORES[overview.DISK], "Far": absent})

@@ -48,6 +48,7 @@ async def test_each_command_measures_nodes_and_ends_them(tmp_path):
     assert children() == before
 
 
+@pytest.mark.slow
 async def test_the_raw_limit_counts_what_is_durable_on_two(tmp_path):
     before = children()
     async with raw_quorum(tmp_path) as sinks:

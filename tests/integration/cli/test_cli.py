@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 import xxhash
 from tests.processes import spawn
+from tests.seeds import drawn
 
 from woodpecker.codec import keys
 
@@ -112,7 +113,9 @@ def test_ctrl_c_ends_a_follower_cleanly(env) -> None:
     assert _end(process) == (130, b"")
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@pytest.mark.parametrize(
+    ("number", "code"), drawn(1, [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+)
 def test_a_signal_ends_an_append_and_what_it_says_is_there(env, number: int, code: int) -> None:
     _ok(env, "log", "create", "x")
     process = _start(env, "append", "x", stdin=subprocess.PIPE, stdout=subprocess.PIPE)

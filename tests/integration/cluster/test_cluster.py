@@ -90,6 +90,7 @@ async def test_all_killed_and_started_again_lose_nothing(cluster) -> None:
         await writer.close()
 
 
+@pytest.mark.slow
 async def test_a_take_over_finds_what_a_killed_writer_had_acknowledged(cluster) -> None:
     async with wp.connect(cluster.url) as client:
         log = await client.create_log("orders")
@@ -259,6 +260,7 @@ async def test_segments_and_their_replicas_are_shown(cluster) -> None:
         await writer.close()
 
 
+@pytest.mark.slow
 async def test_the_same_directory_goes_on(tmp_path) -> None:
     async with dev_cluster(tmp_path, "--zones", keep=True) as cluster:
         url = cluster.url

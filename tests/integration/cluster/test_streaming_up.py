@@ -100,6 +100,7 @@ async def test_a_second_one_is_refused_and_the_first_keeps_running(service, tmp_
         second.cleanup()
 
 
+@pytest.mark.slow
 async def test_kill_and_restart_lose_nothing(service, tmp_path):
     """kill -9 in the middle of a load, twice: acknowledged messages are there, once, and a cursor goes on."""
     await service.start()

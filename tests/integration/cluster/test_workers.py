@@ -197,6 +197,7 @@ async def test_a_member_runs_workers_beside_its_journal(up, tmp_path):
     assert "worker" not in await asyncio.to_thread(run, tmp_path / "store", "node", "list")
 
 
+@pytest.mark.slow
 async def test_workers_that_cannot_verify_each_other_end_the_start_with_the_reason(up, tmp_path):
     files = make_certificates(tmp_path)
     tls = (

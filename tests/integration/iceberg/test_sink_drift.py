@@ -22,7 +22,7 @@ from tests.unit.schemas.kit import serving
 OWN_COLUMNS = 13
 RUNS = 4
 # Seeds 2 and 6 are quick, and reach the fast path for JSON.
-SEEDS = [2, 6, *seeds(2)]
+SEEDS = [2, 6, *seeds(1, slow=1)]
 
 
 # --- from cells to values ---

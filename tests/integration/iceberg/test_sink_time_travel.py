@@ -103,7 +103,7 @@ async def test_a_rollback_after_a_long_pause_keeps_the_past(shop):
     assert past.check() == [True] * 5
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("seed", seeds(1, slow=1))
 async def test_every_past_time_of_a_random_history(shop, seed):
     past, chance = Past(shop), random.Random(seed)
     made = [await past.commit()]

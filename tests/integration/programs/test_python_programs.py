@@ -157,6 +157,7 @@ producer.close()
 """
 
 
+@pytest.mark.slow
 def test_under_gevent_a_client_works_or_says_at_once_why_not(server, seaweed, tmp_path):
     with wp.blocking.streaming.connect(server.address) as client:
         client.create_channel("green")

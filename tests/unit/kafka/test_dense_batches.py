@@ -23,6 +23,7 @@ from tests.costs.odd_batches.readers import (
     plant,
     rows_for_sink,
 )
+from tests.seeds import drawn
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
@@ -75,12 +76,15 @@ def cases(shape, names):
 @pytest.mark.deep
 @pytest.mark.parametrize(
     ("shape", "name"),
-    [
-        *cases("dense", READERS),
-        *cases("headers", ["consumer", "consumer with an end", "worker", "table"]),
-        ("gaps", "consumer"),
-        ("gaps", "share group"),
-    ],
+    drawn(
+        5,
+        [
+            *cases("dense", READERS),
+            *cases("headers", ["consumer", "consumer with an end", "worker", "table"]),
+            ("gaps", "consumer"),
+            ("gaps", "share group"),
+        ],
+    ),
 )
 @on_virtual_time
 async def test_every_reader_unpacks_in_steps(shape, name):

@@ -28,7 +28,7 @@ async def shortcuts_taken(partition):
     return count
 
 
-@pytest.mark.parametrize("seed", seeds(20))
+@pytest.mark.parametrize("seed", seeds(6, slow=14))
 @on_virtual_time
 async def test_it_agrees_with_a_full_read_whatever_has_happened(seed):
     chance, is_open = random.Random(seed), False

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from tests.seeds import drawn
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import member_on, send_steadily
@@ -111,7 +112,7 @@ def test_the_rate_of_puts_returns_after_shrinking_and_the_latency_after_growing(
     on_a_cluster(work)
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_a_new_coordinator_keeps_the_old_intervals_for_a_minute():
     async def work(cluster):
         await cluster.start("a")
@@ -134,7 +135,7 @@ def test_a_new_coordinator_keeps_the_old_intervals_for_a_minute():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("options", [{"put_budget": False}, {"linger_ms": 5}])
+@pytest.mark.parametrize("options", drawn(1, [{"put_budget": False}, {"linger_ms": 5}]))
 def test_the_choice_of_the_user_wins(options):
     async def work(cluster):
         await cluster.start("a", **options)
@@ -164,7 +165,7 @@ def test_logs_that_were_asked_for_stay_fast_when_the_option_is_left_out():
     on_a_cluster(work)
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_an_older_store_is_slowed_neither_before_nor_by_its_upgrade():
     async def work(cluster):
         async with cluster.bucket.connect() as store:

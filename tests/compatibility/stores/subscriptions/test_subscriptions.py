@@ -13,13 +13,15 @@ from tests.compatibility.stores.subscriptions import program
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
 from tests.processes import clean_env
+from tests.seeds import drawn
 
 RELEASE = "27bd2caa"
 ARCHIVE = Path(__file__).with_name(f"{RELEASE}.tar.xz")
 
 
 @pytest.mark.parametrize(
-    ("source", "client"), [("store", RELEASE), ("store", "current"), ("backup", "current")]
+    ("source", "client"),
+    [*drawn(1, [("store", RELEASE), ("store", "current")]), ("backup", "current")],
 )
 async def test_each_reader_gets_what_it_had_left_exactly_once(tmp_path, source, client):
     subprocess.run(["tar", "-C", tmp_path, "-xf", ARCHIVE], check=True)

@@ -233,7 +233,7 @@ async def storm(seed: int, seconds: float) -> Load:
     return load
 
 
-@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("seed", seeds(1, slow=1))
 def test_nothing_is_lost_or_seen_twice(seed: int) -> None:
     load = run(storm(seed, 15))
     assert len(load.told) > 300

@@ -261,7 +261,7 @@ async def test_a_new_coordinator_goes_on_with_new_numbers() -> None:
     await world.stop()
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @on_virtual_time
 async def test_thousands_of_channels_leave_nothing_in_memory() -> None:
     world = await running(pchannels=4)

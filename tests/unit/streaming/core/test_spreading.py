@@ -153,6 +153,7 @@ def ninety_days(seed):
     return len(cluster.logs), peaks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1))
 def test_ninety_days_of_two_to_eight_members_end_with_at_most_sixteen_logs(seed):
     logs, peaks = ninety_days(seed)
