@@ -15,6 +15,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 SESSION_S = 45
 
 
@@ -83,7 +85,6 @@ async def test_a_consumer_that_has_dropped_its_id_does_not_wait_a_session_for_it
         assert late.topics[0].partitions[0].error_code == Error.UNKNOWN_MEMBER_ID
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("stall", "options"),
     [(no_stall, {}), (move, {"client": "b"}), (move, {"host": "b"}), (move, {"instance": "b"})],
@@ -94,7 +95,6 @@ async def test_any_other_member_keeps_its_whole_session(stall, options):
         assert not await joins_in_half_a_session(Reader(broker))
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("is_heard_first", [False, True])
 @on_virtual_time
 async def test_one_heartbeat_shows_that_a_member_only_resembles_the_newcomer(is_heard_first):

@@ -24,6 +24,8 @@ from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 LOG = "p1"  # the log of the topic "a"
 
 

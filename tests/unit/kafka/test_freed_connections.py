@@ -32,6 +32,8 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 
 def errors_of(responses):
     return [first_partition(one).error_code for one in responses]

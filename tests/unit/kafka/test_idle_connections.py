@@ -15,6 +15,8 @@ from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest, OffsetFetch
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 MINUTE_MS = 60_000
 
 
@@ -34,7 +36,6 @@ async def test_the_kernel_probes_a_silent_client():
     assert after_s < 60
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_only_an_idle_connection_is_closed_after_ten_minutes():
     async with a_service() as service:

@@ -23,6 +23,8 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 TEN = [b"%d" % number for number in range(10)]
 ARCHIVED_S = 200
 
@@ -127,7 +129,6 @@ def numbered(first, end=10):
     return list(enumerate(TEN))[first:end]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("wait_s", [0, ARCHIVED_S])
 @pytest.mark.parametrize("is_old_record", [False, True])
 @on_virtual_time
@@ -148,7 +149,8 @@ async def test_a_trim_inside_a_batch_keeps_the_rest_for_all(wait_s, is_old_recor
     "kind",
     [
         "Kafka",
-        *(pytest.param(one, marks=pytest.mark.deep) for one in ("native", "native transaction")),
+        "native",
+        "native transaction",
     ],
 )
 @on_virtual_time
@@ -199,7 +201,6 @@ async def test_the_newest_timestamp_is_that_of_a_retained_record():
             assert await newest() == expected
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_a_trim_before_a_removed_position_removes_nothing():
     async with expired_jobs() as (topic, finished):
@@ -216,7 +217,6 @@ async def test_a_reset_to_earliest_passes_no_unfinished_job():
         assert await topic.drained("work", shared=True) == numbered(2)
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
     async with expired_jobs() as (topic, _):
@@ -226,7 +226,6 @@ async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
         await topic.keeps([])
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("level", [4, LEVEL])
 @on_virtual_time
 async def test_a_start_that_an_age_has_moved_does_not_move_back(level):
@@ -248,9 +247,7 @@ REMOVALS = {
 }
 
 
-@pytest.mark.parametrize(
-    "kind", ["native", pytest.param("Kafka transaction", marks=pytest.mark.deep)]
-)
+@pytest.mark.parametrize("kind", ["native", "Kafka transaction"])
 @pytest.mark.parametrize("removal", REMOVALS)
 @on_virtual_time
 async def test_a_reader_that_has_missed_nothing_continues(removal, kind):
@@ -273,7 +270,6 @@ async def test_a_reader_that_has_missed_nothing_continues(removal, kind):
             await topic.messages(last)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("is_alone", [False, True])
 @on_virtual_time
 async def test_nothing_expires_from_an_open_transaction_on(is_alone):
@@ -290,7 +286,6 @@ async def test_nothing_expires_from_an_open_transaction_on(is_alone):
         assert await topic.kept() == []
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["Kafka", "native"])
 @on_virtual_time
 async def test_aborted_bytes_do_not_count_towards_the_size_limit(kind):
@@ -351,7 +346,6 @@ async def test_a_channel_with_expired_messages_is_readable_on_a_full_disk(monkey
         assert await topic.kept() == []
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_all_readers_number_the_messages_alike_across_gaps():
     async with a_topic() as topic:
@@ -389,7 +383,6 @@ async def test_a_paused_consumer_fails_after_a_deletion_only_if_it_missed_a_mess
                     await anext(items)
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_trimming_the_log_of_an_empty_channel_strands_no_subscription():
     async with a_topic(retention_age_s=30, is_alone=True) as topic:

@@ -20,6 +20,8 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 IDLE = name_at(2, "idle")
 
 

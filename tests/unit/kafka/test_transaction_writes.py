@@ -21,6 +21,8 @@ from woodpecker.streaming.core.txn.records import GroupMarker
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 NEAR_ID = name_at(3, "id")  # in the log of the group
 
 
@@ -170,7 +172,6 @@ async def test_only_a_recent_commit_leaves_spares(event):
         assert await stored(cluster) == {"b"}
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_a_replaced_coordinator_confirms_no_claim_however_recent_its_last_proof():
     async with a_cluster() as cluster:

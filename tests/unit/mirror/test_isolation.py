@@ -41,6 +41,8 @@ from woodpecker.streaming.core.mirror.source import FORMER_SERVERS, FORMER_TOPIC
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 # ruff: noqa: F811  the imported fixtures are arguments
 
 
@@ -177,7 +179,6 @@ async def test_the_error_of_a_group_skips_nothing_and_hides_no_stop(faults, has_
 # --- an interrupted revert ---
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize(
     ("reverted", "is_old", "way_out"),
     [([0, 1], False, "revert"), ([1], False, "promote"), ([0], True, "revert")],
@@ -257,7 +258,6 @@ def without_aborts(request, response):
         one.aborted_transactions = [None]
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("fault", [without_offsets, without_settings, without_aborts])
 @on_virtual_time
 async def test_an_unexpected_error_stops_only_its_topic(faults, prepare, fault):

@@ -33,6 +33,8 @@ from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 
 class LazyPair(Pair):
     """Its source reports ``limits``, by topic and setting, and does not enforce them."""
@@ -78,7 +80,6 @@ async def copy_groups(pair):
     await GroupCopier(pair.link).copy(ends)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("setting", ["retention.bytes", "retention.ms"])
 @on_virtual_time
 async def test_limits_that_the_source_has_not_applied_yet_hold_up_the_promotion(setting):
@@ -218,7 +219,6 @@ async def test_a_commit_during_the_promotion_is_reported():
             await pair.promote()
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("by", ["copier", "new copier", "promotion"])
 @on_virtual_time
 async def test_a_copied_offset_goes_when_the_sources_does(by):
@@ -285,7 +285,6 @@ async def test_an_offset_beyond_the_end_is_refused_and_one_below_the_start_is_co
         assert (await offsets(pair.here, "g"), min(await pair.messages("t"))) == ({"t": 2}, 5)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("error", [GroupDenied, Unavailable])
 @on_virtual_time
 async def test_one_groups_trouble_stops_no_other(error):
@@ -330,7 +329,6 @@ def break_topic(monkeypatch, fault):
     return broken
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("fault", ["no leader", "no partitions", "storage error"])
 @on_virtual_time
 async def test_an_unavailable_topic_holds_up_no_other(monkeypatch, fault):

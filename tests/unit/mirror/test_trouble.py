@@ -21,6 +21,8 @@ from woodpecker.streaming.core.mirror.health import last_complete_ms, stop_reaso
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 
 @pytest.fixture(autouse=True)
 def few_idle_turns(monkeypatch):
@@ -122,7 +124,6 @@ async def begin(pair):
     await pair.there.produce("u", batch(b"0"))
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("reason", FAULTS)
 @on_virtual_time
 async def test_a_wrong_response_stops_nothing(faults, reason):
@@ -137,7 +138,6 @@ async def test_a_wrong_response_stops_nothing(faults, reason):
         assert pair.warnings == []
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("reason", FAULTS)
 @on_virtual_time
 async def test_a_lasting_problem_stops_one_topic_across_restarts_until_it_is_gone(faults, reason):
@@ -199,7 +199,7 @@ async def test_status_shows_a_batch_that_is_too_large_until_it_is_skipped(monkey
 @pytest.mark.parametrize(
     "reasons",
     [
-        pytest.param(["was truncated"], marks=pytest.mark.deep),
+        ["was truncated"],
         ["was truncated", "TOPIC_AUTHORIZATION_FAILED"],
     ],
 )
@@ -231,7 +231,6 @@ async def test_an_unavailable_topic_holds_up_no_other_topic_of_its_broker(faults
             assert (await pair.messages("u"), running.progress.stopped) == ({0: b"0"}, {})
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_only_a_lasting_refusal_of_the_login_ends_the_mirror():
     async def refuse(_):
@@ -296,7 +295,6 @@ async def test_the_wait_grows_for_a_slow_source_and_a_stuck_one_causes_a_warning
             assert "quota" in pair.warnings[0]
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_idle_partitions_renew_their_time_in_one_write_a_minute():
     async with a_pair() as pair:
@@ -318,7 +316,6 @@ async def test_idle_partitions_renew_their_time_in_one_write_a_minute():
 COMPACTED = {"cleanup.policy": "compact"}
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("way_out", ["delete again", "allow"])
 @on_virtual_time
 async def test_a_tombstone_that_expired_early_stops_the_topic_and_the_advice_works(faults, way_out):
@@ -355,7 +352,6 @@ async def test_a_hole_that_hides_no_deletion_only_delays_the_promotion(faults, m
         assert await pair.promote()
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("kept_ms", [100, 86_400_000])
 @on_virtual_time
 async def test_a_slow_first_copy_is_checked_instead_of_stopped(faults, monkeypatch, kept_ms):

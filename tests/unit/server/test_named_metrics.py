@@ -39,6 +39,8 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.internal.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 GROUP_LAG, LAG = "kafka_group_lag_messages", "subscription_lag_messages"
 MESSAGES, SIZE = "topic_messages_total", "topic_size_bytes"
 
@@ -158,7 +160,6 @@ async def test_a_group_without_consumers_lags_in_the_partitions_of_all_members(m
         assert cluster.now(SIZE, "topic") == {"unread": 50}
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_among_many_logs_only_those_that_have_changed_are_asked_for_their_ends():
     def note(_, frame):
@@ -178,7 +179,6 @@ async def test_among_many_logs_only_those_that_have_changed_are_asked_for_their_
         assert await cluster.soon(GROUP_LAG, "group") == {}
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_missed():
     async with a_cluster() as cluster:
@@ -213,7 +213,6 @@ async def test_a_partition_that_was_split_off_counts_once_while_its_parent_does_
         assert await cluster.soon(GROUP_LAG, "group") == {"g": 40}
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("wait_s", [0, 200], ids=["in the log", "in the archive"])
 @on_virtual_time
 async def test_subscriptions_lag_by_what_they_have_not_acknowledged(wait_s):
@@ -243,7 +242,6 @@ async def test_a_subscription_does_not_lag_by_what_its_filter_passes_over():
             waiting.cancel()
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("pchannel", ["p0", "p1"])
 @on_virtual_time
 async def test_nothing_counts_twice_when_a_log_moves(pchannel):
@@ -279,7 +277,6 @@ async def test_counters_begin_at_zero_and_count_each_topic():
         assert cluster.now("topic_delivered_messages_total", "topic")["t"] == 7
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_names_beyond_the_limit_are_summed():
     limit = 2
@@ -322,7 +319,6 @@ async def test_no_name_of_a_group_breaks_the_page():
         assert cluster.now(GROUP_LAG, "group") == {name[:255]: 1 for name in names}
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_measuring_an_idle_service_makes_no_requests(monkeypatch):
     async with a_cluster(metrics_interval_ms=20_000, tail_bytes=1) as cluster:

@@ -28,6 +28,8 @@ from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.internal.members import SimulatedMember
 
+pytestmark = pytest.mark.deep
+
 TOPIC, PARTITIONS = "orders", 3
 
 
@@ -135,7 +137,6 @@ async def restart_the_coordinator_twice(bucket):
         return max(pauses), max(delays)
 
 
-@pytest.mark.deep
 def test_no_partition_pauses_for_long_while_members_restart(caplog):
     with caplog.at_level(logging.INFO, "woodpecker"):
         kafka_s, native_s = run_model(restart_the_coordinator_twice, Distance(put_ms=60, sigma=0))

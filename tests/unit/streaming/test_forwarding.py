@@ -30,6 +30,8 @@ from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
+pytestmark = pytest.mark.deep
+
 NAMES = ("root", "child", "grandchild")
 CHILD, GRANDCHILD = "p5000", "p5001"
 

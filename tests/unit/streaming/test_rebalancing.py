@@ -38,6 +38,8 @@ from woodpecker.streaming.requests import (
 )
 from woodpecker.streaming.requests.splits import Rebalance
 
+pytestmark = pytest.mark.deep
+
 
 async def grown(cluster, partitions=6):
     """Create a channel on the first member, and then start two more."""
@@ -60,7 +62,6 @@ async def check_messages(cluster, count):
     assert sorted(found, key=lambda one: one[0]) == sorted(found)
 
 
-@pytest.mark.deep
 def test_one_member_grows_to_three_and_then_to_five_under_load():
     async def scenario(cluster):
         sending = asyncio.ensure_future(send(await grown(cluster, 12), 120))
@@ -173,7 +174,6 @@ def test_a_hot_partition_is_named_and_nothing_is_split_for_it():
     run_cluster(scenario)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("reader", ["native", "kafka", "queue"])
 def test_partitions_that_are_only_read_are_separated(reader):
     async def read(cluster, channel, index):
@@ -214,7 +214,6 @@ def test_a_member_that_reports_no_traffic_by_slot_is_split_only_on_request(monke
     run_cluster(scenario)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("key", ["stream.p5000", "/p5000"], ids=["undecided", "decided"])
 def test_a_run_is_finished_after_the_splitting_coordinator_dies(key):
     async def scenario(cluster):
@@ -297,7 +296,6 @@ async def keep_busy(channel, seconds=8):
     await send(channel, 5 * seconds, pause_s=0.2, padding=100_000)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("obstacle", ["policy", "level"])
 def test_a_log_is_split_unasked_once_that_is_allowed(obstacle, monkeypatch):
     async def scenario(cluster):
@@ -331,7 +329,6 @@ async def chosen(cluster):
     return (await cluster.records.load(COUNTERS)).record.chosen
 
 
-@pytest.mark.deep
 def test_status_explains_the_bound_and_an_operator_lifts_it():
     async def scenario(cluster):
         for name in "ab":
@@ -360,7 +357,6 @@ def test_only_the_upgrade_of_a_store_beyond_its_budget_records_its_logs(
     run_cluster(scenario, first_pchannels=logs)
 
 
-@pytest.mark.deep
 def test_new_partitions_use_all_busy_logs_of_a_cluster_that_has_shrunk():
     async def scenario(cluster):
         channel = await cluster.client.create_channel("orders", partitions=4)

@@ -28,6 +28,8 @@ from woodpecker.streaming.core.splits.needs import Needs
 from woodpecker.streaming.metadata.layout import change_layout
 from woodpecker.streaming.node.upkeep import reports
 
+pytestmark = pytest.mark.deep
+
 # After both splits, these channels are in the root, in its child and in its grandchild.
 NAMES = ("root", "child", "grandchild")
 NEVER_ARCHIVED = {"archive_min_age_ms": 10**9}
@@ -128,7 +130,6 @@ def test_a_grandchild_reads_from_every_position_and_time_in_its_ancestors():
     run(scenario, **NEVER_ARCHIVED)
 
 
-@pytest.mark.deep
 def test_ancestors_keep_their_logs_for_a_grandchild_and_then_trim_them():
     async def scenario(cluster):
         await three_generations(cluster)
@@ -147,7 +148,6 @@ def test_ancestors_keep_their_logs_for_a_grandchild_and_then_trim_them():
     run(scenario, **NEVER_ARCHIVED)
 
 
-@pytest.mark.deep
 def test_a_split_rewrites_no_object_and_the_idle_logs_stop_writing():
     async def scenario(cluster):
         await three_generations(cluster)
@@ -167,7 +167,6 @@ def test_a_split_rewrites_no_object_and_the_idle_logs_stop_writing():
     run(scenario)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("deleted", ["root", "grandchild"])
 def test_a_deleted_channel_leaves_an_object_that_other_logs_share(deleted):
     async def scenario(cluster):
@@ -231,7 +230,6 @@ def test_a_damaged_report_frees_nothing_and_is_written_again():
     run(scenario)
 
 
-@pytest.mark.deep
 @pytest.mark.parametrize("settings", [{}, NEVER_ARCHIVED], ids=["archive", "log"])
 def test_a_restore_ignores_reports_that_are_newer_than_the_copied_logs(settings, tmp_path):
     async def scenario(cluster):
@@ -272,7 +270,6 @@ def test_a_backup_fails_if_the_parent_lacks_what_its_child_needs(lost, settings,
 
 
 @pytest.mark.usefixtures("without_a_cut")
-@pytest.mark.deep
 @pytest.mark.parametrize("step", ["check_splits", "records"])
 @pytest.mark.parametrize("target", ["directory", "place"])
 def test_a_backup_without_a_cut_starts_again_after_a_split(target, step, tmp_path, monkeypatch):

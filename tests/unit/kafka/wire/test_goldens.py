@@ -28,6 +28,8 @@ from woodpecker.kafka.wire.frames import (
 )
 from woodpecker.kafka.wire.tables import decode, encode, layout_of, members
 
+pytestmark = pytest.mark.deep
+
 CASES = [
     (api, version, kind)
     for api in APIS.values()

@@ -20,6 +20,8 @@ from woodpecker.streaming.requests import AddPchannels, CreateChannel, Drain, Li
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 
 async def running(nodes, *, stored=0, **settings):
     world = World(replace(DEFAULTS, **settings))
@@ -64,7 +66,6 @@ async def test_a_topic_created_on_the_first_member_spreads_over_the_next_two():
     await world.stop()
 
 
-@pytest.mark.deep
 @on_virtual_time
 async def test_nodes_that_join_later_get_a_log_each_for_new_channels():
     world = await running(3)

@@ -41,6 +41,8 @@ from woodpecker.streaming.node.read import moving_starts
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
 
+pytestmark = pytest.mark.deep
+
 ROUND_S = 3  # with the times of `shared_log`, a message is in a round after this long
 
 
