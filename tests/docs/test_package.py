@@ -13,6 +13,7 @@ from tests.docs.pages import ROOT
 pytestmark = pytest.mark.integration
 
 
+@pytest.mark.slow
 def test_a_wheel_holds_the_manual(tmp_path: Path) -> None:
     pytest.importorskip("pip", reason="builds a wheel: python -m ensurepip")
     command = (

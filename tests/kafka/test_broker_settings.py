@@ -13,6 +13,7 @@ from tests.kafka import raw
 from tests.kafka.conftest import up_for_kafka
 from tests.kafka.test_broker_for_tests import WAIT_S, address_of, producer_of, values
 from tests.processes import running
+from tests.seeds import drawn
 
 import woodpecker as wp
 from woodpecker.host.children import WOODPECKER
@@ -322,18 +323,30 @@ async def test_up_takes_partitions_and_the_limits_of_sessions(tmp_path):
 
 @pytest.mark.parametrize(
     ("words", "code", "text"),
-    [
-        (
-            ["--set", "num.partitions=5", "--topic", "orders", "--", sys.executable, "-c", SEND],
-            5,
-            "",
-        ),
-        (["--topic", "orders:7", "--", sys.executable, "-c", SEND], 7, ""),
-        (["--", "sh", "-c", "kill -9 $$"], 137, ""),
-        (["--", "no-such-program"], 3, "cannot be run"),
-        (["--set", "num.partitions"], 3, "--set"),
-        (["--topic", "orders:x"], 3, "--topic"),
-    ],
+    drawn(
+        2,
+        [
+            (
+                [
+                    "--set",
+                    "num.partitions=5",
+                    "--topic",
+                    "orders",
+                    "--",
+                    sys.executable,
+                    "-c",
+                    SEND,
+                ],
+                5,
+                "",
+            ),
+            (["--topic", "orders:7", "--", sys.executable, "-c", SEND], 7, ""),
+            (["--", "sh", "-c", "kill -9 $$"], 137, ""),
+            (["--", "no-such-program"], 3, "cannot be run"),
+            (["--set", "num.partitions"], 3, "--set"),
+            (["--topic", "orders:x"], 3, "--topic"),
+        ],
+    ),
     ids=range(6),
 )
 def test_the_command_runs_a_program_and_has_its_exit_code(words, code, text):

@@ -198,6 +198,7 @@ async def test_a_store_that_is_not_here_is_told(tmp_path: Path) -> None:
             await use(url_of(nodes))
 
 
+@pytest.mark.slow
 async def test_flags_that_cannot_be(tmp_path: Path) -> None:
     serve = ("logstore", "serve")
     whole = ("--node", "n", "--dir", str(tmp_path / "n"), "--store", str(tmp_path / "s"))

@@ -38,6 +38,7 @@ async def test_a_directory_cannot_be_delayed(tmp_path):
             pass
 
 
+@pytest.mark.slow
 async def test_a_wide_upload_arrives_whole_and_its_parts_are_counted(monkeypatch):
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "any")

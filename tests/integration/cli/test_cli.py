@@ -92,6 +92,7 @@ def test_a_pipe_through_a_log_gives_the_same_bytes(env) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_reader_that_goes_away_is_no_error(env) -> None:
     _ok(env, "log", "create", "x")
     _ok(env, "append", "x", stdin=b"%0100d\n" % 7 * 200_000)
@@ -257,6 +258,7 @@ def test_objects_whose_metadata_is_elsewhere(env, tmp_path: Path) -> None:
     assert "pass the --metadata that the store was made with" in said
 
 
+@pytest.mark.slow
 def test_the_sizes_that_cannot_be(env, tmp_path: Path) -> None:
     _ok(env, "log", "create", "x")
     big = tmp_path / "big"

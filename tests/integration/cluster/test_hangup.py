@@ -6,11 +6,13 @@ import os
 import signal
 
 import psutil
+import pytest
 from tests.integration.streaming_kit import up
 
 from woodpecker.app.streaming import connect
 
 
+@pytest.mark.slow
 async def test_workers_survive_a_hangup_that_their_parent_ignores(tmp_path):
     server = up(tmp_path)
     server.argv = ["setsid", "nohup", *server.argv, "--workers", "2", "--kafka", "off"]

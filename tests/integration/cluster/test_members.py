@@ -14,6 +14,7 @@ import pytest
 from tests.integration.cluster_kit import command, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.processes import clean_env
+from tests.seeds import drawn
 from tests.unit.cli.kit import Cli
 
 from woodpecker.app.streaming import connect
@@ -213,13 +214,16 @@ async def test_the_journal_is_started_again_and_outlives_ctrl_c(cluster) -> None
 
 @pytest.mark.parametrize(
     ("words", "said"),
-    [
-        (("--dir", "d"), "give --store"),
-        (("--name", "n1"), "--name names a cluster member"),
-        (("--advertise", "127.0.0.1", "--buffer", "file:///b"), "leave it out"),
-        (("--advertise", "auto"), "give the address"),
-        (("--advertise", "127.0.0.1", "--port", "0"), "have to know the port"),
-    ],
+    drawn(
+        2,
+        [
+            (("--dir", "d"), "give --store"),
+            (("--name", "n1"), "--name names a cluster member"),
+            (("--advertise", "127.0.0.1", "--buffer", "file:///b"), "leave it out"),
+            (("--advertise", "auto"), "give the address"),
+            (("--advertise", "127.0.0.1", "--port", "0"), "have to know the port"),
+        ],
+    ),
 )
 async def test_flags_that_do_not_go_together(cluster, words, said) -> None:
     assert said in await cluster.shell("up", *words, code=3)

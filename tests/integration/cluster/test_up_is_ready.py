@@ -52,6 +52,7 @@ async def test_a_store_that_no_coordinator_can_use_ends_the_start(service, tmp_p
     assert key in last_words(service, 14)
 
 
+@pytest.mark.slow
 async def test_it_starts_for_as_long_as_any_log_can_be_opened(service, tmp_path):
     service.argv += ["--pchannels", "2"]
     await service.start()

@@ -178,6 +178,7 @@ async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
         assert "ERROR" not in service.log
 
 
+@pytest.mark.slow
 async def test_a_member_runs_workers_beside_its_journal(up, tmp_path):
     journal = ("--dir", str(tmp_path / "disk"), "--journal-port", str(free_port()))
     service = up("--workers", "2", "--advertise", "127.0.0.1", *journal)
@@ -212,6 +213,7 @@ async def test_workers_that_cannot_verify_each_other_end_the_start_with_the_reas
     assert "worker 2 cannot be reached" in service.log
 
 
+@pytest.mark.slow
 async def test_a_worker_whose_port_is_taken_ends_the_start_with_the_reason(up):
     service = up("--workers", "2")
     with socket.create_server(("127.0.0.1", service.kafka_port + 1)):

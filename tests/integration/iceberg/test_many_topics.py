@@ -47,6 +47,7 @@ def count(catalog, table):
     return int(snapshot.summary["total-records"] or 0) if snapshot else 0
 
 
+@pytest.mark.slow
 async def test_the_command_copies_the_other_topics_beside_a_broken_one(tmp_path, monkeypatch):
     name_the_catalog(monkeypatch, tmp_path)
     cli = Cli(str(tmp_path / "store"))

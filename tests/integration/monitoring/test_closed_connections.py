@@ -139,6 +139,7 @@ def rude_visits(address, context):
     }
 
 
+@pytest.mark.slow
 async def test_http(tmp_path, security):
     async with serving(tmp_path, security, "up", "--port=0") as (server, _):
 
@@ -193,6 +194,7 @@ async def test_grpc_and_direct_connections(tmp_path, security):
         )
 
 
+@pytest.mark.slow
 async def test_a_logstore_node(tmp_path, security):
     argv = ("logstore", "serve", "--node=one", f"--dir={tmp_path / 'node'}", "--listen=127.0.0.1:0")
     async with serving(tmp_path, security, *argv) as (server, ready):

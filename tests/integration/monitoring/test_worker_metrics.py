@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.combinations.day.clients.base import TIMEOUT_S, Login
 from tests.combinations.day.clients.kafka import KafkaClient
@@ -41,6 +42,7 @@ def start(service):
     return kafka
 
 
+@pytest.mark.slow
 def test_one_worker_reports_a_group_and_each_its_own_partitions(tmp_path):
     with closing(TwoWorkers(tmp_path, Location(str(tmp_path / "store")), ())) as service:
         start(service).read_in_group("orders", "billing", 15, "consumer")

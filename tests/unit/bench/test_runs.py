@@ -68,7 +68,7 @@ def test_the_raw_disk_finds_a_method_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_append_measures_each_size_mode_and_number_in_flight(target):
     wanted = append.AppendPlan(
         plan=SHORT, sizes=(100,), in_flight=(1, 8), rates=(500.0,), background=True
@@ -172,7 +172,7 @@ def test_only_directories_and_buckets_are_measured(url):
         make_target(url)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_mixed_runs_writers_followers_and_catching_up_at_once(target):
     wanted = mixed.MixedPlan(
         plan=SHORT, writers=2, tails=2, catch_ups=1, rate=500, size=1024, volume_bytes=1 << 20

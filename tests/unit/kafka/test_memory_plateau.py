@@ -137,7 +137,7 @@ async def run_a_job(service, wire, name):
     await service.native.delete_channel(name)
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @on_virtual_time
 async def test_no_container_grows_with_the_number_of_finished_jobs(monkeypatch):
     for name, value in SCALED_DOWN.items():

@@ -319,6 +319,7 @@ async def test_no_name_of_a_group_breaks_the_page():
         assert cluster.now(GROUP_LAG, "group") == {name[:255]: 1 for name in names}
 
 
+@pytest.mark.slow
 @on_virtual_time
 async def test_measuring_an_idle_service_makes_no_requests(monkeypatch):
     async with a_cluster(metrics_interval_ms=20_000, tail_bytes=1) as cluster:
