@@ -21,7 +21,7 @@ from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
 from woodpecker.kafka.request_memory import RequestMemory
 from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
-from woodpecker.kafka.response_memory import ResponseMemory
+from woodpecker.kafka.response_memory import SENDING_BYTES, ResponseMemory
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.kafka.turns import Turns
@@ -31,6 +31,7 @@ from woodpecker.kafka.wire.frames import Request, UnknownVersion, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.node.memory import Client
 
 # One connection may hold this much in unanswered requests, if the budget of all has room for it. It
@@ -105,6 +106,7 @@ class Shared:
     limit_log: LimitLog = field(default_factory=LimitLog)
     connections: dict[KafkaConnection, None] = field(default_factory=dict)
     turns: Turns = field(default_factory=Turns)
+    sending: WorkBudget = field(default_factory=lambda: WorkBudget(SENDING_BYTES))
     received: memoryview = field(default_factory=lambda: memoryview(bytearray(BUFFER_BYTES)))
     envelopes: dict[bytes, Envelope] = field(default_factory=dict)
 
@@ -124,7 +126,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def __init__(self, shared: Shared, listener: str) -> None:
         self._memory = shared.budget.memory
-        self._responses = ResponseMemory(self._memory, str)
+        self._responses = ResponseMemory(self._memory, str, shared.sending)
         self.session = KafkaConnectionState(listener=listener, host="", responses=self._responses)
         self._responses.next.name = self.session.describe
         self._client = Client()

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.kafka.acceptor import Acceptor
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
@@ -20,7 +21,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 
 BACKLOG = 1024
 CLOSE_WAIT_MS = 2_000.0
@@ -96,6 +97,7 @@ class KafkaServer:
         self._runtime = runtime
         self._tls = tls
         self._servers: list[asyncio.Server] = []
+        self._accepting = TaskSet(runtime)
         self._connections: dict[KafkaConnection, None] = {}
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
@@ -112,12 +114,13 @@ class KafkaServer:
         """
         bound = []
         for listener in listeners:
-            make = functools.partial(self._accept, listener.name)
+            make = Acceptor(functools.partial(self._accept, listener.name), self._accepting)
             try:
                 server = await asyncio.get_running_loop().create_server(
                     make, listener.host, listener.port, start_serving=False, backlog=BACKLOG
                 )
                 self._servers.append(server)
+                make.server = server
                 _claim(server)
             except OSError as error:
                 raise Unavailable(
@@ -225,6 +228,7 @@ class KafkaServer:
         """Stop listening, answer the requests that have begun, and close all connections."""
         for server in self._servers:
             server.close()
+        await asyncio.gather(*self._accepting, return_exceptions=True)
         await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
         await self._disconnect_all()
 

@@ -1,7 +1,8 @@
 """Runs a member under a real limit on its memory, against clients that want much more.
 
-The member must not be killed, and every client that keeps reading must finish. The limit is a
-cgroup, which needs root. Without one, the member is told its memory, and its peak is judged.
+The member must not be killed, and every client that keeps reading must finish. Producers must
+not starve. The limit is a cgroup, which needs root. Without one, the member is told its memory,
+and its peak is judged.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ async def under_limit(run, mib, chosen):
         if {loads.catch_up, loads.stalled} & set(chosen):
             await loads.fill(member)
             run.say(f"the backlog is written, with a peak of {limit.peak_bytes >> 20} MiB")
+        if loads.producers in chosen:
+            await loads.create_lasting(member)
         before_s = sum(server.cpu_times()[:2])
         await asyncio.wait([tasks.create_task(play(load)) for load in chosen])
         following.cancel()

@@ -22,6 +22,8 @@ END = BATCHES * RECORDS
 CROWD, LARGE_READERS, LARGE_BYTES = 200, 30, 60 << 20
 LARGE_WRITERS, LARGE_PART_BYTES = 60, 3 << 20
 WRITERS, WRITING_S, WRITTEN_BYTES_S = 64, 20, 60e6
+# A producer has starved if it writes less than this share of what it offers.
+LEAST_SHARE = 0.2
 
 
 class Wire:
@@ -158,26 +160,39 @@ async def stalled(run, member):
             assert len([None async for _ in messages]) == END - 1
 
 
+async def create_lasting(member):
+    """Create the producers' topic in advance, so that they write while the readers catch up."""
+    async with wp.streaming.connect(member.address) as client:
+        await client.create_channel("lasting", partitions=12)
+
+
 async def producers(run, member):
     """64 Kafka producers and 4 native ones write for 20 seconds, in bursts of up to 60 MB/s."""
-    until_s, pause_s = time.monotonic() + WRITING_S, WRITERS * len(BATCH) / WRITTEN_BYTES_S
+    pause_s, waits_s = WRITERS * len(BATCH) / WRITTEN_BYTES_S, []
 
     async def repeat(write):
-        while time.monotonic() < until_s:
+        until_s, count = time.monotonic() + WRITING_S, 0
+        while (began_s := time.monotonic()) < until_s:
             await asyncio.gather(write(), asyncio.sleep(pause_s))
-            run.report.counts["batches written"] += 1
+            waits_s.append(time.monotonic() - began_s)
+            count += 1
+        return count
 
     async def with_kafka(number):
         async with connect(member) as wire:
-            await repeat(lambda: wire.produce("lasting", number % 12))
+            return await repeat(lambda: wire.produce("lasting", number % 12))
 
     async def natively():
-        async with channel.producer() as producer:
-            await repeat(lambda: producer.send(BATCH))
+        async with (
+            wp.streaming.connect(member.address) as client,
+            (await client.open_channel("lasting")).producer() as producer,
+        ):
+            return await repeat(lambda: producer.send(BATCH))
 
-    async with wp.streaming.connect(member.address) as client:
-        channel = await client.create_channel("lasting", partitions=12)
-        await asyncio.gather(*map(with_kafka, range(WRITERS)), *(natively() for _ in range(4)))
+    counts = await asyncio.gather(*map(with_kafka, range(WRITERS)), *(natively() for _ in range(4)))
+    run.report.counts["batches written"] = sum(counts)
+    run.report.details |= {"fewest_batches": min(counts), "longest_write_s": round(max(waits_s), 1)}
+    run.check(min(counts) >= LEAST_SHARE * WRITING_S / pause_s, "no producer starves")
 
 
 async def large_producers(run, member):

@@ -122,6 +122,8 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
         return FetchResponse(error_code=refusal.reason, responses=())
     poll = _FetchPoll(context, request)
     memory = context.session.responses
+    if memory.last_bytes:
+        await memory.take_turn()
     try:
         responses: Any = await poll.run(asked)
     except BaseException:
