@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from woodpecker.app.positions import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.work_budget import TURN_WORK
 from woodpecker.schemas.decoder import Undecodable, schema_id_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
@@ -26,7 +27,9 @@ from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
 FINISH_MS = 3_000.0  # after that, to finish the range that is being read
+FILTER_S = 2.0  # for the leader to filter the first range
 FIRST_WINDOW = 1_000  # seqs to look back; a log carries other channels too
+SIFTED_MOST = 20_000  # messages that one page filters where batches are too large to read whole
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
 
@@ -55,6 +58,11 @@ class Filter:
     def is_empty(self) -> bool:
         """Whether every message passes."""
         return self.where == ANYTHING and not self._text and not self._key
+
+    def is_passed_by_leader(self, message: Message) -> bool:
+        """Return whether a message passes ``where``."""
+        where = self.where
+        return where.key in (None, message.key or b"") and where.type in (None, message.type or "")
 
     async def select(self, batch: Sequence[Message]) -> Sequence[Message]:
         """Apply the rest of the filter to messages that passed ``where``."""
@@ -107,6 +115,7 @@ class Newest:
 
     def __init__(self, most: int) -> None:
         self.messages = deque[Message]()
+        self.has_dropped = False
         self._most = most
         self._bytes = 0
 
@@ -118,6 +127,7 @@ class Newest:
             self._bytes += len(message.payload)
             while len(kept) > self._most or (self._bytes > KEPT_BYTES and len(kept) > 1):
                 self._bytes -= len(kept.popleft().payload)
+                self.has_dropped = True
 
     @property
     def is_full(self) -> bool:
@@ -212,8 +222,14 @@ async def _newest(
         with suppress(OutOfRange):
             near = Position(end.seq, end.index - asked.limit)
             newest = await _between(channel, near, end, wanted, asked.limit)
+    if not wanted.is_empty and end.index > SIFTED_MOST:
+        return await _sift_last(backend, channel, asked, end)
     if not newest.is_full:
-        newest, start = await read_last(window)
+        try:
+            async with asyncio.timeout(None if wanted.is_empty else FILTER_S):
+                newest, start = await read_last(window)
+        except TimeoutError:
+            return await _sift_last(backend, channel, asked, end)
     # A range that is cut short lacks its newest messages, so the previous range is the answer.
     with suppress(TimeoutError):
         async with asyncio.timeout((until_ms + FINISH_MS - backend.runtime.monotonic_ms()) / 1000):
@@ -232,17 +248,50 @@ async def _newest(
     )
 
 
+async def _sift_last(
+    backend: Backend, channel: Channel, asked: Reading, end: Position
+) -> answers.Messages:
+    """Filter only the last messages before ``end``, and point to the older ones."""
+    starts = [Position(max(0, end.seq - seqs)) for seqs in (1, 10, 100, FIRST_WINDOW)]
+    if end.index > SIFTED_MOST:
+        starts = [Position(end.seq, end.index - SIFTED_MOST)]
+    for start in starts:
+        try:
+            last = await _between(channel, start, end, None, SIFTED_MOST)
+            older = place_text(start) if start.seq or start.index else ""
+        except OutOfRange:  # retention has removed that position
+            last, older = await _between(channel, "earliest", end, None, SIFTED_MOST), ""
+        if last.has_dropped or last.is_full:
+            older = place_text(last.messages[0].position)
+        if last.has_dropped or last.is_full or not older:
+            break
+    decoding = backend.decoding.of(asked.name)
+    wanted, found = Filter(asked, decoding), list[Message]()
+    while last.messages and len(found) < asked.limit:
+        some = [last.messages.pop() for _ in range(min(TURN_WORK, len(last.messages)))]
+        found += await wanted.select(list(filter(wanted.is_passed_by_leader, some)))
+        await backend.runtime.sleep_ms(0)
+    found = found[: asked.limit][::-1]
+    return answers.Messages(
+        messages=await _all_shown(found, decoding, asked),
+        decode_error=wanted.decode_error,
+        next=place_text(end),
+        older=place_text(found[0].position) if len(found) == asked.limit else older,
+        is_end=not asked.before,
+    )
+
+
 async def _between(
-    channel: Channel, start: str | int | Position, end: Position, wanted: Filter, limit: int
+    channel: Channel, start: str | int | Position, end: Position, wanted: Filter | None, limit: int
 ) -> Newest:
     newest = Newest(limit)
-    if wanted.is_empty:
+    if wanted is None or wanted.is_empty:
         batches = consume_last(channel, start, end, limit)
     else:
         batches = channel.consume_batches(start, end=end, where=wanted.where)
     async with batches:
         async for batch in batches:
-            newest.add(await wanted.select(batch))
+            newest.add(await wanted.select(batch) if wanted else batch)
     return newest
 
 

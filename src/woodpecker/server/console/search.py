@@ -78,11 +78,16 @@ async def _read(
         return await _search(backend, channel, range(channel.partitions), asked), channel
     number = asked.partition or 0
     part = channel.partition(number)
-    async with slow_reads.in_time(backend, part):
+    # If the leader cannot filter the newest messages in time, they are read a second time.
+    attempts = 2 if is_filtered and not asked.start else 1
+    async with slow_reads.in_time(backend, part, attempts * slow_reads.WAIT_S):
         if has_seq and asked.start:
             await _check_seq(part, asked.start)
         if not asked.text and not is_resumed:
-            return await messages.read_partition(backend, part, asked), part
+            page = await messages.read_partition(backend, part, asked)
+            # One large batch can take all the time of a page, whereas a search always advances.
+            if page.is_end or page.next != asked.start:
+                return page, part
     if asked.before:
         raise InvalidRequest("a search for text runs forward: give 'from' instead of 'before'")
     return await _search(backend, channel, range(number, number + 1), asked), part
