@@ -100,10 +100,26 @@ async def settle(channel, producer, address):
         await call.write(frame)
         while not isinstance(answer := await call.read(), work_frames.Settled):
             assert isinstance(answer, work_frames.Jobs)
+        await call.write(work_frames.Leave(worker=1))
+        held = range(1, 200_000, 2)
+        await call.write(
+            work_frames.Join(
+                worker=2, vcid=channel.vcid, name="q", generation=jobs.generation, held=held
+            )
+        )
+        while not isinstance(answer := await call.read(), work_frames.Joined):
+            assert answer is not grpc.aio.EOF
+
+
+async def huge_filter(channel, producer, _):
+    await producer.send(wp.Message(b"x", properties={"0": ""}))
+    where = wp.Where(properties=[(b"%x" % number, b"") for number in range(700_000)])
+    assert not [one async for one in channel.consume(end="tail", where=where)]
 
 
 CASES = {
-    one.__name__: one for one in (large, filters, long_filter, batch, transaction, types, settle)
+    one.__name__: one
+    for one in (large, filters, long_filter, huge_filter, batch, transaction, types, settle)
 }
 
 

@@ -23,6 +23,7 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
+from woodpecker.streaming.auth.authorizer import ON_BEHALF
 from woodpecker.streaming.core.refusals import LOGIN_OVER, NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Locate, Request
@@ -359,7 +360,14 @@ class GrpcStream:
         self.token = ""
         self._identity, self._tokens = dialer.identity, dialer.tokens
         down, parse = method.down, cast("Any", method.down.message.FromString)
-        self._pipes = FramePipes(what, method.up.encode, lambda data: down.decode(parse(data)))
+        # A member that forwards a client's frames must serve others meanwhile.
+        in_steps = ON_BEHALF.get() is not None
+        self._pipes = FramePipes(
+            what,
+            method.up.encode_or_steps if in_steps else method.up.encode,
+            lambda data: down.decode(parse(data)),
+            (lambda data: down.decoding(parse(data))) if in_steps else None,
+        )
         self._out, self._into = self._pipes.out, self._pipes.into
         self._call: Any = None
         if self._tokens is None:

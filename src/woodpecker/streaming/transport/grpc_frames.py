@@ -85,6 +85,8 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
+# No message has this many properties, not even one with the most headers that Kafka's port takes.
+UNMATCHED_PROPERTIES = 25_000
 STEP_BYTES = 4 << 20  # a larger payload is copied into its frame in steps
 RUN_FROM_COUNT = 32
 _FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
@@ -446,6 +448,26 @@ def _getting_messages(message: Any) -> Generator[int, None, frames.Messages]:
     return joined_columns(parts)
 
 
+def _with_messages(frame: Any, messages: frames.Messages) -> Any:
+    replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
+    return replace(frame, messages=messages)
+
+
+def _shortening_filter(properties: Any) -> Generator[int, None, None]:
+    """Remove from a huge filter the properties that cannot change what it matches."""
+    if len(properties) <= UNMATCHED_PROPERTIES:
+        return
+    distinct: dict[tuple[bytes, bytes], None] = {}
+    for at in range(0, len(properties), TURN_WORK):
+        distinct |= {(one.name, one.value): None for one in properties[at : at + TURN_WORK]}
+        yield TURN_WORK
+        if len(distinct) >= UNMATCHED_PROPERTIES:
+            break
+    del properties[:]
+    for name, value in distinct:
+        properties.add(name=name, value=value)
+
+
 def _checked_counts(message: Any) -> list[int]:
     """Return the number of each message's properties. Raises: Refused: the columns do not agree."""
     count, total = len(message.payloads), len(message.property_names)
@@ -527,8 +549,7 @@ class FrameCodec:
     def _pieces(self, frame: Any, columns: bytes) -> list[bytes]:
         name, fill, _ = self._puts[type(frame)]
         inner = getattr(self.message(), name)
-        replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
-        fill(inner, replace(frame, messages=frames.Messages(payloads=())))
+        fill(inner, _with_messages(frame, frames.Messages(payloads=())))
         inner.ClearField("messages")
         number = inner.DESCRIPTOR.fields_by_name["messages"].number
         path = ((self._numbers[name], inner.SerializeToString()), (number, columns))
@@ -536,15 +557,21 @@ class FrameCodec:
 
     def reading(self, data: bytes | memoryview) -> Generator[int, None, Any]:
         """Do the same as ``read``, and yield the work of each step."""
-        message: Any = yield from self._parse.in_steps(data)
-        if message.WhichOneof("frame") != "batch":
+        return (yield from self.decoding((yield from self._parse.in_steps(data))))
+
+    def decoding(self, message: Any) -> Generator[int, None, Any]:
+        """Do the same as ``decode``, and yield the work of each step."""
+        name = message.WhichOneof("frame")
+        if name == "subscribe":
+            yield from _shortening_filter(message.subscribe.where.properties)
+        if name is None or not hasattr(inner := getattr(message, name), "messages"):
             return self.decode(message)
-        columns = message.batch.messages
+        columns = inner.messages
         if MESSAGE_VALUES * len(columns.payloads) + len(columns.property_names) <= STEP_VALUES:
             return self.decode(message)
         messages = yield from _getting_messages(columns)
         columns.Clear()
-        return structs.replace(self.decode(message), messages=messages)
+        return _with_messages(self.decode(message), messages)
 
     def read(self, data: bytes | memoryview) -> Any:
         """Do the same as ``decode`` for the bytes of a client that is not trusted."""

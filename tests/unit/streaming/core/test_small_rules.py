@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.archive.retention import kept_from, trim_point
-from woodpecker.streaming.core.read.filters import passing
+from woodpecker.streaming.core.read.filters import Common, passing
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord, attached, committed
@@ -204,3 +204,17 @@ def test_a_late_commit_takes_no_range_back() -> None:
     assert ranged(second, 7) == second
     assert ranged(second) == second
     assert [first.seq for first, _ in ranged(second, 6, 7, 8).ranges] == [6, 7, 8]
+
+
+def test_what_messages_have_in_common_passes_a_filter_only_if_each_does():
+    a, b = (b"a", b"1"), (b"b", b"2")
+    filters = [Where(key=b"k"), Where(key=b""), Where(type="t"), Where(type=""), Where()]
+    filters += [Where(properties=(a,)), Where(properties=(a, b))]
+    for columns in (
+        {},
+        {"keys": [b"k", b"k"], "types": ["t", ""], "properties": [(a, b), (a,)]},
+        {"keys": [b"k", b""], "types": ["t", "t"], "properties": [(), (a,)]},
+    ):
+        messages = Messages(payloads=[b"", b""], **columns)
+        for where in filters:
+            assert Common(messages).passes(where) == (len(passing(where, messages, [0, 1])) == 2)

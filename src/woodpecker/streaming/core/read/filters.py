@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.frames import Messages
@@ -18,6 +19,37 @@ def passing(where: Where, messages: Messages, among: Sequence[int]) -> Sequence[
         column, has_all = messages.properties, set(where.properties).issubset
         among = [index for index in among if has_all(column[index])] if column else ()
     return among
+
+
+class Common:
+    """What all messages of a batch share. It is found once, however many filters ask."""
+
+    def __init__(self, messages: Messages) -> None:
+        self._messages = messages
+
+    def passes(self, where: Where) -> bool:
+        """Return whether every message passes the filter."""
+        return (
+            (where.key is None or self._keys == {where.key})
+            and (where.type is None or self._types == {where.type})
+            and all(pair in self._properties for pair in where.properties)
+        )
+
+    @cached_property
+    def _keys(self) -> set[bytes]:
+        return set(self._messages.keys) or {b""}
+
+    @cached_property
+    def _types(self) -> set[str]:
+        return set(self._messages.types) or {""}
+
+    @cached_property
+    def _properties(self) -> set[tuple[bytes, bytes]]:
+        rows = iter(self._messages.properties)
+        shared = set(next(rows, ()))
+        while shared and (row := next(rows, None)) is not None:
+            shared.intersection_update(row)
+        return shared
 
 
 def _equal(column: Sequence[object], wanted: object, among: Sequence[int]) -> Sequence[int]:

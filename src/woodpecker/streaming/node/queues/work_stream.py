@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 
 from msgspec import structs
@@ -35,7 +35,7 @@ RETRY_MS = 1_000.0
 # fast disk, the confirmation and the next jobs then share one packet and wake the worker only once.
 CREDIT_WAIT_S = 0.003
 
-_OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running | work_frames.Leave
+_OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running
 
 
 class _CloseDetector:
@@ -135,6 +135,8 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             await self._outbox.wait_below(self._most_bytes)
             if isinstance(frame, work_frames.Join):
                 await self._join(frame)
+            elif isinstance(frame, work_frames.Leave):
+                await self._leave(frame)
             elif isinstance(frame, frames.Close):
                 break
             elif type(frame) is work_frames.Settle and len(frame.offsets) > STEP_RANGES:
@@ -165,10 +167,6 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
                     blame = Blame.EVERYTHING if frame.is_alone else Blame.EXPIRY
                     seat.worker.blame(frame.offset, blame)
                 self._outbox.put(work_frames.RunningNoted(worker=seat.number))
-            else:
-                seat.worker.release_all()
-                self._remove(seat)
-                seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
         except Refused as error:
             self._end(seat, error.refusal)
 
@@ -217,12 +215,12 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         if not frame.reports_running:
             seat.close_detector = _CloseDetector()
         leader.consumers += 1
-        self._admit(seat, frame)
+        await self._admit(seat, frame)
 
-    def _admit(self, seat: _Seat, frame: work_frames.Join) -> None:
+    async def _admit(self, seat: _Seat, frame: work_frames.Join) -> None:
         queue = seat.worker.queue
         try:
-            if held := ranges_of(frame.held):
+            async for held in self._steps(ranges_of(frame.held)):
                 seat.worker.reclaim(frame.generation, held)
         except Refused as error:
             self._end(seat, error.refusal)
@@ -234,6 +232,26 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
                 ack_wait_ms=queue.settings.ack_wait_ms,
             )
         )
+
+    async def _leave(self, frame: work_frames.Leave) -> None:
+        if (seat := self._seats.get(frame.worker)) is None:
+            return
+        seat.total = 0
+        seat.worker.set_credit(0)
+        try:
+            async for held in self._steps(seat.worker.held_ranges() if seat.worker.held else ()):
+                seat.worker.settle(Disposition.RELEASE, held)
+        except Refused as error:
+            self._end(seat, error.refusal)
+        if self._remove(seat):
+            seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
+
+    async def _steps(self, ranges: Sequence[Range]) -> AsyncIterator[Sequence[Range]]:
+        """Yield a few ranges at a time, and let others run in between."""
+        for at in range(0, len(ranges), STEP_RANGES):
+            if at:
+                await self._leader.runtime.sleep_ms(0)
+            yield ranges[at : at + STEP_RANGES]
 
     def _check_permission(self, vcid: int, name: str) -> None:
         fold = self._leader.sequencer.fold

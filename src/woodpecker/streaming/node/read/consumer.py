@@ -32,7 +32,6 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery, without_content
-from woodpecker.streaming.core.read.filters import passing
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import out_of_range
 from woodpecker.streaming.core.read.tail_buffer import Slot
@@ -434,10 +433,7 @@ class ServedConsumer:
     def _take_ephemeral(self, ephemeral: Ephemeral) -> None:
         messages = ephemeral.messages
         count = len(messages)
-        if (
-            ephemeral.size_bytes > self._credit
-            or len(passing(self._where, messages, range(count))) < count
-        ):
+        if ephemeral.size_bytes > self._credit or not ephemeral.common.passes(self._where):
             return
         outgoing = OutgoingBatch(
             seqs=[ephemeral.seq] * count,

@@ -14,6 +14,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.message_columns import (
@@ -114,6 +115,7 @@ class Ephemeral:
     tick: int
     seq: int  # the seq of the entry that follows them in the log
     messages: Messages
+    common: Common
     size_bytes: int
 
 

@@ -17,6 +17,7 @@ from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
+from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.core.write.admission import (
@@ -373,6 +374,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 tick=tick,
                 seq=sequencer.acked,
                 messages=batch.messages,
+                common=Common(batch.messages),
                 size_bytes=cost,
             )
             leader.show_ephemeral(ephemeral)
