@@ -67,6 +67,8 @@ class Cluster:
             tail_bytes=setup.tail_bytes,
             **(eager if setup.eager_archive else {}),
         )
+        if setup.budget_bytes:
+            settings = replace(settings, budget_bytes=setup.budget_bytes)
         plan = Plan(members=setup.members, combined=True, net_ms=(0.1, 0.5), settings=settings)
         if setup.old_client:
             plan.old_clients = "a"

@@ -210,6 +210,16 @@ def test_a_slowed_channel_keeps_its_state_through_changes(monkeypatch):
     assert delayed.call_count > len(changes)
 
 
+@pytest.mark.deep
+def test_a_channel_keeps_its_state_with_hardly_any_memory():
+    steps = (
+        "Setup(members=2, eager_archive=True, budget_bytes=4_000); Send(count=6); Take(); Poll(); "
+        "KafkaTransaction(); Transaction(); Wait(); AddPartition(); DeleteRecords(); Split(); "
+        "Restore(); Send(); Take(); Take(name='queue'); Poll(); Read()"
+    )
+    assert run(parse(steps)) is None
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

@@ -45,6 +45,8 @@ class Setup(Step):
     old_client: bool = False
     # The mode of the channel. Its neighbour, groups and transactions then have the other one.
     mode: str = ""
+    # The budget of memory of each member, or 0 for the usual one.
+    budget_bytes: int = 0
 
     async def run(self, trial):
         trial.setup = self
