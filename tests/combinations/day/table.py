@@ -36,6 +36,7 @@ from tests.combinations.day.clients.python import AsyncioClient, BlockingClient
 from tests.combinations.day.covering import covering_set
 from tests.combinations.day.expiry import Expiring
 from tests.combinations.day.feature import Feature
+from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.combinations.day.splits import Rebalanced
 from tests.combinations.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
@@ -68,6 +69,7 @@ CHOICES = {
     "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
     "backup": {"single": InDirectory, "place": InPlace},
     "logs": {"unsplit": Feature, "split": Rebalanced},
+    "memory": {"ample": Feature, "small_budget": SmallBudget},
 }
 
 # Pairs that cannot exist.
