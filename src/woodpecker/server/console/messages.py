@@ -248,23 +248,29 @@ async def _newest(
     )
 
 
-async def _sift_last(
-    backend: Backend, channel: Channel, asked: Reading, end: Position
-) -> answers.Messages:
-    """Filter only the last messages before ``end``, and point to the older ones."""
+async def _last_before(channel: Channel, end: Position) -> tuple[Newest, str]:
+    """Return the last messages before ``end``, and the place at which the older ones end."""
     starts = [Position(max(0, end.seq - seqs)) for seqs in (1, 10, 100, FIRST_WINDOW)]
     if end.index > SIFTED_MOST:
         starts = [Position(end.seq, end.index - SIFTED_MOST)]
-    for start in starts:
+    while True:
+        start = starts.pop(0)
         try:
             last = await _between(channel, start, end, None, SIFTED_MOST)
             older = place_text(start) if start.seq or start.index else ""
         except OutOfRange:  # retention has removed that position
             last, older = await _between(channel, "earliest", end, None, SIFTED_MOST), ""
         if last.has_dropped or last.is_full:
-            older = place_text(last.messages[0].position)
-        if last.has_dropped or last.is_full or not older:
-            break
+            return last, place_text(last.messages[0].position)
+        if not older or not starts:
+            return last, older
+
+
+async def _sift_last(
+    backend: Backend, channel: Channel, asked: Reading, end: Position
+) -> answers.Messages:
+    """Filter only the last messages before ``end``, and point to the older ones."""
+    last, older = await _last_before(channel, end)
     decoding = backend.decoding.of(asked.name)
     wanted, found = Filter(asked, decoding), list[Message]()
     while last.messages and len(found) < asked.limit:
