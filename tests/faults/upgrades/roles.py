@@ -68,8 +68,10 @@ async def roles_to_members(run):
     cluster, members = Cluster(run, first.flag("store"), metadata=metadata, settings={}), {}
     for node in roles.nodes:
         port = node.address.rpartition(":")[2]
-        flags = ("--kafka", "off", "--dir", node.flag("dir"), "--journal-port", port)
+        flags = ("--dir", node.flag("dir"), "--journal-port", port)
         members[node] = unnamed(cluster.add(journal=False, flags=flags))
+        argv = members[node].argv
+        argv[argv.index("--kafka") + 1] = "off"
     others = [*roles.of_role("streaming"), *roles.of_role("coordinator")]
     await Load(run, (), [*roles.streaming, *cluster.addresses], **PLAN).start()
     for node, member in members.items():
