@@ -155,7 +155,8 @@ async def lost_bucket(run, trouble):
     """Take the bucket from all members for a minute."""
     rule = OUTAGES[trouble]
     most = 24 if rule is BLOCKS_DENIED else 0
-    async with on_hosts(run) as trial:
+    # A producer that waits through the outage must resume by itself, so none is replaced.
+    async with on_hosts(run, stalled_s=10 * OUTAGE_S) as trial:
         trial.harm(trial.members, rule)
         await trial.watch(OUTAGE_S)
         run.check(trial.assignments <= most, f"at most {most} logs move meanwhile")

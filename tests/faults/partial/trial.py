@@ -34,7 +34,7 @@ VERDICT = re.compile(r"^.*\bsick\b.*$", re.MULTILINE)
 
 
 @asynccontextmanager
-async def on_hosts(run, *, journals=(False,) * 3, distance=None):
+async def on_hosts(run, *, journals=(False,) * 3, distance=None, **plan):
     """Yield a trial under load, and judge the clients' pauses at its end."""
     network = run.stack.enter_context(Network([*NAMES, BUCKET, CLIENTS]))
     # The S3 server is on the clients' loopback, so members reach it only through their proxies.
@@ -55,7 +55,8 @@ async def on_hosts(run, *, journals=(False,) * 3, distance=None):
         way = "{}?endpoint=http://{}:{}&allow_http=true".format(path, *listener.getsockname())
         proxies[cluster.add(name, store=way, host=network.host(name), journal=journal)] = proxy
     await cluster.start(mode="quorum" if any(journals) else "")
-    load = await cluster.load(kafka={}, reopen_s=0, sizes=(1500,), **{} if run.is_heavy else LIGHT)
+    plan |= {} if run.is_heavy else LIGHT
+    load = await cluster.load(kafka={}, reopen_s=0, sizes=(1500,), **plan)
     trial = Trial(run, cluster, load, network, proxies)
     await trial.begin()
     try:

@@ -44,7 +44,7 @@ POLL_S, GATHER_S, BACKLOG_S, REJOIN_FACTOR = 0.5, 0.2, 20, 20
 LEDGER_TIMEOUT_MS = 900_000
 # Copiers are paused for both less and more than these two.
 COPIER_SESSION_MS, COPIER_TIMEOUT_MS = 6_000, 10_000
-STALLED_S, MOST_STALLS = 25, 100
+MOST_STALLS = 100
 
 
 def _consumer(plan: Plan, group: str, more: dict[str, Any] | None = None) -> Any:
@@ -147,7 +147,7 @@ def transact(client: Client, log: int) -> None:
         # A restore moves an offset back to the end of its partition, and this one is never shorter.
         places = [TopicPartition(LEDGER, 0, offset)]
         call = producer.send_offsets_to_transaction
-        threads.submit(_retried, plan, call, places, membership).result(STALLED_S)
+        threads.submit(_retried, plan, call, places, membership).result(plan.stalled_s)
         client.ending.wait(plan.open_s)
 
     def commits() -> bool:
@@ -228,7 +228,7 @@ def _killed_if_stalled(client: Client) -> Iterator[None]:
         client.history.note("stalled", client.name)
         os.kill(os.getpid(), signal.SIGKILL)
 
-    timer = threading.Timer(STALLED_S, kill)
+    timer = threading.Timer(client.plan.stalled_s, kill)
     timer.start()
     try:
         yield

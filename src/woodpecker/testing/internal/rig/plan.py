@@ -54,6 +54,7 @@ class Plan:
         has_bad_jobs: some jobs fail, are slow, or kill their worker. It needs ``workers``.
         is_ordered: the queue delivers the jobs of each key in order.
         ack_wait_s: how long a worker may hold a job.
+        stalled_s: a transactional producer is replaced if it takes this long to send its offsets.
         modes: the mode of each topic that has its own.
         kafka, native: options for librdkafka and for ``connect``, such as those of TLS.
     """
@@ -74,6 +75,7 @@ class Plan:
     has_bad_jobs: bool = False
     is_ordered: bool = False
     ack_wait_s: float = ACK_WAIT_S
+    stalled_s: float = 25.0
     modes: dict[str, str] = field(default_factory=dict)
     kafka: dict[str, Any] = field(default_factory=QUICK_KAFKA.copy)
     native: dict[str, Any] = field(default_factory=dict)
