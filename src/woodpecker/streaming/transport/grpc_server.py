@@ -28,6 +28,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import CONNECTION, FrameMemory
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
+from woodpecker.streaming.transport.grpc_acceptor import make_server
 from woodpecker.streaming.transport.grpc_access import (
     FOR,
     HEADER,
@@ -90,7 +91,7 @@ class GrpcServer:
         self._authorizer = Authorizer(Keyring(access, runtime), runtime, Rules())
         self._stop_watching: Callable[[], None] = lambda: None
         self._direct = DirectPort(runtime, access, settings)
-        self._server = keep_after_fork(grpc.aio.server(options=settings.server_options()))
+        self._server = keep_after_fork(make_server(settings.server_options(), runtime))
         self.address = f"{address.rpartition(':')[0]}:{self._bind(address, access)}"
 
     def _bind(self, address: str, access: Access) -> int:

@@ -1,0 +1,147 @@
+"""Makes a gRPC server that accepts many calls in one iteration of the event loop.
+
+grpc.aio asks its core for one call at a time, which takes up to four iterations, and it handles only
+one event per iteration on average. On a busy server, calls then expire in the backlog, and their
+retries keep it full. gRPC has no option for either, so this module uses its private methods, in
+those versions whose methods are known.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+import sys
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.transport.grpc_settings import Options
+
+AT_ONCE, WAKEUP_BYTES = 32, 4096
+NEWEST_KNOWN = (1, 85)
+
+_cygrpc: Any = import_module("grpc._cython.cygrpc")
+
+
+def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
+    """Do the same as ``grpc.aio.server``. The server must get only generic handlers."""
+    version = tuple(map(int, grpc.__version__.split(".")[:2]))
+    if version > NEWEST_KNOWN or sys.platform == "win32":
+        return grpc.aio.server(options=options)
+    loop = _cygrpc.get_working_loop()
+    core = _Core(loop, None, (), (), options, None)
+    core.runtime = runtime
+    server: grpc.aio.Server = object.__new__(import_module("grpc.aio._server").Server)
+    vars(server).update(_loop=loop, _server=core)
+    for one in gc.get_objects():
+        if type(one) is _cygrpc.PollerCompletionQueue:
+            _drain_wakeups(one, loop)
+    return server
+
+
+def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> None:
+    """Keep the socket empty through which gRPC's thread wakes the loop.
+
+    The thread writes a byte for each event, but gRPC reads only one in each iteration. About 280 fill
+    the socket, and all calls and streams of the process then stand still for 200 iterations.
+    """
+    ends = [one for one in gc.get_referents(poller) if isinstance(one, socket.socket)]
+    if not ends or any(one.fileno() < 0 for one in ends):
+        return
+    reader, writer = sorted(ends, key=lambda one: one.getblocking())
+
+    def handle() -> None:
+        # The loop of another thread may take the bytes first, and then handles the events.
+        with suppress(BlockingIOError):
+            reader.recv(WAKEUP_BYTES)
+            # gRPC's handler must find a byte, and then handles all events.
+            writer.send(b"1", socket.MSG_DONTWAIT)
+            poller._handle_events(loop)  # noqa: SLF001
+
+    loop.add_reader(reader, handle)
+
+
+class _Prompt(asyncio.Future[Any]):
+    """A future for which ``asyncio.wait`` does not pause once it is done."""
+
+    def add_done_callback(self, fn: Callable[[Any], object], /, *, context: Any = None) -> None:
+        if self.done():
+            fn(self)
+        else:
+            super().add_done_callback(fn, context=context)
+
+
+class _Calls:
+    """Keeps ``AT_ONCE`` requests for a call open, and hands the calls out in order of arrival."""
+
+    def __init__(self, request: Callable[[], Coroutine[Any, Any, Any]], runtime: Runtime) -> None:
+        self._request, self._runtime = request, runtime
+        self._open: set[asyncio.Task[None]] = set()
+        self._arrived: deque[Any] = deque()
+        self._unclaimed = 0
+        self._wanted: _Prompt | None = None
+        self._is_closed = False
+
+    def next(self) -> _Prompt:
+        while self._unclaimed < AT_ONCE:
+            self._unclaimed += 1
+            self._open.add(task := self._runtime.spawn(self._accept(), "accept a call"))
+            task.add_done_callback(self._open.discard)
+        wanted = self._wanted = _Prompt()
+        self._hand_out()
+        return wanted
+
+    def close(self) -> None:
+        """Drop the calls that have not begun, because the shutdown would wait for them.
+
+        Open requests must not be cancelled, since gRPC still writes to them. The shutdown ends them.
+        """
+        self._is_closed, self._wanted = True, None
+        self._arrived.clear()
+
+    async def _accept(self) -> None:
+        if self._is_closed:
+            return
+        try:
+            self._arrived.append(await self._request())
+        except Exception as error:  # noqa: BLE001  gRPC's main loop gets it
+            self._arrived.append(error)
+        if self._is_closed:
+            self._arrived.clear()
+        self._hand_out()
+
+    def _hand_out(self) -> None:
+        if self._arrived and (wanted := self._wanted) is not None and not wanted.done():
+            self._unclaimed -= 1
+            if isinstance(call := self._arrived.popleft(), Exception):
+                wanted.set_exception(call)
+                # At a shutdown, nobody may look at the error, and asyncio would log it.
+                wanted.exception()
+            else:
+                wanted.set_result(call)
+
+
+class _Core(_cygrpc.AioServer):  # type: ignore[misc]
+    runtime: Runtime
+
+    async def _server_main_loop(self, started: asyncio.Future[bool]) -> None:
+        self._calls = _Calls(super()._request_call, self.runtime)
+        try:
+            await super()._server_main_loop(started)
+        finally:
+            self._calls.close()
+            del self._calls
+
+    # Older versions call the first of these, and newer ones the second.
+    def _request_call(self) -> _Prompt:
+        return self._calls.next()
+
+    def _make_request_call_future(self, method_bytes: bytes | None = None) -> _Prompt:
+        return self._calls.next()
