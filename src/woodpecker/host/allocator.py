@@ -7,11 +7,13 @@ page fault for every 4 kB, which costs several times as much as filling it.
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8  # malloc.h
 LEAST_AVAILABLE_BYTES = 2 << 30
 KEPT_SHARE, KEPT_MOST_BYTES = 1 / 32, 256 << 20
+TIGHT_BYTES, TIGHT_KEPT_BYTES, RETURNED_FROM_BYTES = 1 << 30, 4 << 20, 512 << 10
 LARGEST_REUSED_BYTES = 32 << 20  # glibc accepts no more
 
 
@@ -24,6 +26,13 @@ def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, in
         return {}
     # Otherwise each thread would keep free memory of its own.
     one_arena = {M_ARENA_MAX: 1}
+    if available_bytes < TIGHT_BYTES:
+        # glibc would raise this threshold by itself, and the holes in its heap reach 130 MiB.
+        return {
+            M_MMAP_THRESHOLD: RETURNED_FROM_BYTES,
+            M_TRIM_THRESHOLD: TIGHT_KEPT_BYTES,
+            **one_arena,
+        }
     if available_bytes < LEAST_AVAILABLE_BYTES:
         return one_arena
     return {
@@ -31,6 +40,16 @@ def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, in
         M_TRIM_THRESHOLD: min(KEPT_MOST_BYTES, int(available_bytes * KEPT_SHARE)),
         **one_arena,
     }
+
+
+def heap_trimmer(available_bytes: int) -> Callable[[], object]:
+    """Return a function that gives the holes in glibc's heap to the kernel, if memory is tight."""
+    if sys.platform == "linux" and available_bytes < TIGHT_BYTES:
+        import ctypes  # noqa: PLC0415  other commands should not spend time on loading it
+
+        if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+            return partial(trim, ctypes.c_size_t(TIGHT_KEPT_BYTES))
+    return int
 
 
 def keep_freed_memory(available_bytes: int, env: Mapping[str, str]) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 
+from woodpecker.host.allocator import heap_trimmer
+from woodpecker.host.memory import available_bytes
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Histogram
 from woodpecker.runtime.runtime import Runtime
@@ -31,8 +33,10 @@ async def collect_garbage(runtime: Runtime) -> None:
     collection that finally comes has to visit everything that was created meanwhile.
     """
     full_due_ms = runtime.monotonic_ms() + FULL_LEAST_MS
+    trim_heap = heap_trimmer(available_bytes())
     while True:
         await runtime.sleep_ms(YOUNG_MS)
+        trim_heap()
         begun_ms = runtime.monotonic_ms()
         if begun_ms < full_due_ms:
             gc.collect(1)

@@ -7,7 +7,12 @@ import sys
 import pytest
 from tests.processes import clean_env
 
-from woodpecker.host.allocator import M_ARENA_MAX, M_TRIM_THRESHOLD, malloc_options
+from woodpecker.host.allocator import (
+    M_ARENA_MAX,
+    M_MMAP_THRESHOLD,
+    M_TRIM_THRESHOLD,
+    malloc_options,
+)
 
 PROGRAM = """
 import os
@@ -33,6 +38,7 @@ def test_only_the_first_large_buffers_take_page_faults():
 
 def test_a_small_machine_keeps_no_freed_memory_and_the_options_of_the_user_are_left_alone():
     assert malloc_options(4 << 30, {})[M_TRIM_THRESHOLD] == 128 << 20
-    assert malloc_options(512 << 20, {}) == {M_ARENA_MAX: 1}
+    assert malloc_options(512 << 20, {})[M_MMAP_THRESHOLD] == 512 << 10
+    assert malloc_options(1 << 30, {}) == {M_ARENA_MAX: 1}
     assert not malloc_options(4 << 30, {"MALLOC_ARENA_MAX": "4"})
     assert not malloc_options(4 << 30, {"GLIBC_TUNABLES": "glibc.malloc.trim_threshold=0"})
