@@ -12,7 +12,9 @@ from woodpecker.streaming.node.memory import MemoryBudget, Reservation
 
 # One iteration of the event loop begins about this much in large responses. A write needs many
 # iterations, so longer ones would let a crowd of consumers starve the producers.
-SENDING_BYTES = 4 << 20
+SENDING_BYTES = 2 << 20
+# A Fetch that has waited for memory in vain costs about as much time as a response of this size.
+STARVED_BYTES = 1 << 20
 
 
 class ResponseMemory:
@@ -24,7 +26,7 @@ class ResponseMemory:
     Attributes:
         next: The reservation for the response that is being built.
         unsent: The memory of finished responses.
-        last_bytes: The size of the previous response if it was large, and otherwise 0.
+        last_bytes: The cost of the previous response if it was large or starved, and otherwise 0.
     """
 
     def __init__(
@@ -61,6 +63,7 @@ class ResponseMemory:
         if not self.next.is_waiting:
             return True
         self.next.release()
+        self.last_bytes = STARVED_BYTES
         return False
 
     def finish(self, size_bytes: int) -> None:

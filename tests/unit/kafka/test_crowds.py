@@ -50,3 +50,13 @@ async def test_large_responses_begin_in_order_and_a_few_at_a_time():
         assert done == sorted(done, reverse=True)
         counts.add(sum(done))
     assert counts == {2, 4, 6, 8}
+
+
+async def test_a_fetch_that_got_no_memory_counts_towards_the_next_turn():
+    budget, sending = MemoryBudget(), WorkBudget(1)
+    one = ResponseMemory(budget, str, sending)
+    budget.add(budget.responses, budget.limit_bytes)
+    assert not one.next.ask(SENDING_BYTES)
+    assert not await one.wait(0)
+    await one.take_turn()
+    assert sending.is_spent

@@ -80,6 +80,8 @@ class MemoryBudget:
         for purpose in (Purpose.ARCHIVING, Purpose.TIDYING):
             self._lines[purpose] = Line(rules.part_bytes(limit_bytes, purpose))
         self.archiving = self._lines[Purpose.ARCHIVING]
+        # Large frames pass this line before ``requests``, so that a crowd of them leaves room there.
+        self.large_frames = Line[Reservation](max(1, self.requests.limit_bytes // 2))
         self.frame_bytes = 0  # the part of ``requests`` that native frames hold
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
         self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
@@ -99,7 +101,7 @@ class MemoryBudget:
     @property
     def is_unreserved(self) -> bool:
         """Whether nobody holds anything, waits or is watched."""
-        lines = self._lines.values()
+        lines = *self._lines.values(), self.large_frames
         return not self._watched and not any(line.held_bytes or line.waiting for line in lines)
 
     async def acquire(self, purpose: Purpose, size_bytes: int) -> Reservation:
@@ -130,6 +132,7 @@ class MemoryBudget:
     def report(self) -> MemoryReport:
         """Say what holds the memory, and who waits for it."""
         waiting = {purpose: line.waiting for purpose, line in self._lines.items()}
+        waiting[Purpose.REQUESTS] = self.requests.waiting + self.large_frames.waiting
         parts = [
             MemoryPart(
                 purpose=one.value,
@@ -210,7 +213,8 @@ class MemoryBudget:
     def _check(self) -> None:
         """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""
         self._timer = None
-        lacking = {line: size for line in self._lines.values() if (size := line.end_round())}
+        lines = *self._lines.values(), self.large_frames
+        lacking = {line: size for line in lines if (size := line.end_round())}
         for watch in self._watched.values():
             watch.count_round(is_blocking=any(map(watch.held_in, lacking)))
         for line, lacking_bytes in lacking.items():

@@ -144,3 +144,42 @@ async def test_a_frame_that_a_member_forwards_does_not_wait_a_second_time():
     ):
         await stream.send(batch_of(LARGE))
         assert (await stream.receive()).rate_bytes_s == LARGE
+
+
+@on_virtual_time
+async def test_a_request_waits_for_only_one_of_a_crowd_of_large_frames():
+    # The part for requests holds only one of these at a time, so their order shows.
+    memory, served = MemoryBudget(4 * LARGE), []
+
+    async def send(size_bytes):
+        frame = FrameReservation(memory, "host", int)
+        try:
+            await frame.reserve(size_bytes, None)
+            served.append(size_bytes // LARGE)
+            await asyncio.sleep(1)
+        finally:
+            frame.release()
+
+    async with memory.reserve(Purpose.REQUESTS, ALL):
+        senders = [asyncio.create_task(send(mib * LARGE)) for mib in (9, 8, 7, 6, 1)]
+        await asyncio.sleep(1)
+        assert len(memory.report().waiters) == 5
+        senders[1].cancel()
+    await asyncio.wait(senders)
+    assert served == [9, 1, 7, 6]
+    assert memory.is_unreserved
+
+
+@on_virtual_time
+async def test_a_stalled_large_frame_leaves_room_for_requests_and_yields_to_its_like():
+    memory = MemoryBudget(64 * LARGE)
+    stalled = FrameReservation(memory, "host", lambda: stalled.release())  # noqa: PLW0108
+    other = FrameReservation(memory, "host", int)
+    await stalled.reserve(8 * LARGE, int)
+    waiting = asyncio.create_task(other.reserve(8 * LARGE, None))
+    await asyncio.sleep(1)
+    assert memory.requests.admits(LARGE)
+    await asyncio.wait_for(waiting, 60)
+    other.release()
+    assert memory.reclaimed == 1
+    assert memory.is_unreserved

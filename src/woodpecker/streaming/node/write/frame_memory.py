@@ -7,8 +7,10 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 
+from woodpecker.streaming.core.memory import Line
 from woodpecker.streaming.node.memory import MemoryBudget, Reservation
 
+LARGE_BYTES = 2 << 20
 DELAY_S = 0.25  # well below the shortest keep-alive of a transaction
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -30,6 +32,9 @@ class FrameReservation:
         self._reservation = Reservation(
             budget, lambda: f"a producer at {host}", self._turn.set, is_request=True
         )
+        self._place = Reservation(
+            budget, self._reservation.name, self._turn.set, line=budget.large_frames
+        )
         self._size_bytes = 0
 
     async def reserve(self, size_bytes: int, progress: Callable[[], int | None] | None) -> None:
@@ -38,17 +43,24 @@ class FrameReservation:
         budget.unwatch(self._drop_silent)
         if size_bytes > self._size_bytes:
             self.release()
-            self._turn.clear()
-            while not self._reservation.ask(size_bytes):
-                self.on_delay()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(DELAY_S):
-                        await self._turn.wait()
+            if size_bytes > LARGE_BYTES:
+                await self._wait_for(self._place, size_bytes)
+            await self._wait_for(self._reservation, size_bytes)
             self._size_bytes = size_bytes
             budget.frame_bytes += size_bytes
         if progress is not None:
-            held_in = self._reservation.held_in
-            budget.watch(self._drop_silent, held_in, progress, size_bytes, self._client)
+            budget.watch(self._drop_silent, self._held_in, progress, size_bytes, self._client)
+
+    def _held_in(self, line: Line[Reservation]) -> int:
+        return self._reservation.held_in(line) + self._place.held_in(line)
+
+    async def _wait_for(self, reservation: Reservation, size_bytes: int) -> None:
+        self._turn.clear()
+        while not reservation.ask(size_bytes):
+            self.on_delay()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(DELAY_S):
+                    await self._turn.wait()
 
     def release(self) -> None:
         """Return the memory, or leave the line. Idempotent."""
@@ -56,6 +68,7 @@ class FrameReservation:
         self._budget.frame_bytes -= self._size_bytes
         self._size_bytes = 0
         self._reservation.release()
+        self._place.release()
 
     def _drop_silent(self) -> None:
         _log.warning(
