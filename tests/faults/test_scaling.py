@@ -9,7 +9,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 
 def test_load_spreads_and_nothing_is_lost_while_members_come_and_go(tmp_path):
-    assert play("scaling --fewer", tmp_path).counts["grow"] == 2
+    assert play("scaling", tmp_path).counts["grow"] == 2
 
 
 def test_a_release_that_expects_every_member_back_fails(tmp_path):
