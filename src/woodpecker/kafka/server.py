@@ -56,6 +56,8 @@ class Listener:
 
 def parse_listener(text: str) -> Listener:
     """Parse ``[NAME@]HOST:PORT[=HOST:PORT]``. Raises: InvalidRequest."""
+    if text == "off":
+        raise InvalidRequest("--kafka off cannot be combined with another --kafka: remove one")
     name, _, rest = text.rpartition("@")
     listened, equals, told = rest.partition("=")
     host, port = _parse_address(listened, text)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from woodpecker.errors import Unavailable
-from woodpecker.kafka.server import KafkaServer, Listener
+from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
 from woodpecker.runtime.runtime import SystemRuntime
 
 
@@ -16,3 +16,8 @@ async def test_two_servers_that_start_together_do_not_both_get_a_port():
     finally:
         await first.close()
         await second.close()
+
+
+def test_off_among_addresses_is_explained():
+    with pytest.raises(InvalidRequest, match="cannot be combined"):
+        parse_listener("off")
