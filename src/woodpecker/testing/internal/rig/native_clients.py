@@ -56,7 +56,8 @@ async def produce(client: Client, channel: Channel) -> None:
             client.progress(f"native {channel.name} {partition}", began_s)
             await asyncio.sleep(plan.pace_s)
 
-    async with channel.producer("sender") as producer:
+    # Below feature level 5, producers of different channels fence each other if they share a name.
+    async with channel.producer(f"to-{channel.name}") as producer:
         await asyncio.gather(*(keep_sending(producer, n) for n in range(plan.partitions)))
 
 
@@ -80,7 +81,7 @@ async def transact(client: Client, channel: Channel, partition: int) -> None:
         history.note("committed", name)
         return True
 
-    async with channel.partition(partition).producer("transactions") as producer:
+    async with channel.partition(partition).producer(f"transactions-{partition}") as producer:
         while not client.ending.is_set():
             began_s = time.monotonic()
             while not await commits(producer):
