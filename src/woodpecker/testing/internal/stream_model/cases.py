@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.testing.internal.stream_model.archive.cases import ARCHIVE
+from woodpecker.testing.internal.stream_model.archive.join_cases import JOINS
 from woodpecker.testing.internal.stream_model.archive.overlap_cases import OVERLAP
 from woodpecker.testing.internal.stream_model.catalog.cases import CATALOG
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
@@ -46,6 +47,7 @@ PARTS = (
     TRANSACTIONS,
     ARCHIVE,
     OVERLAP,
+    JOINS,
     STARTS,
     QUEUES,
     MIRRORS,
