@@ -8,7 +8,7 @@ version needs a new name.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -27,7 +27,7 @@ from woodpecker.host.headroom import free_and_headroom
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.retry import with_retries
-from woodpecker.storage.base import Buffer, ObjectStore
+from woodpecker.storage.base import Buffer, ObjectStore, WideStream
 
 TRIES = 5
 
@@ -90,15 +90,36 @@ class LogObjects:
         """
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
+        store = await self._store(storage)
+        await self._create(store, key, name, data, long_lived=long_lived)
+        await self._confirm(store, key, name)
+
+    async def put_stream(
+        self, name: str, parts: AsyncIterable[Buffer], *, storage: int = 0, long_lived: bool = False
+    ) -> None:
+        """Internal: like ``put``, but without holding the object in memory, and without retries.
+
+        It replaces an object of the same name, so the name must determine the bytes. If ``parts``
+        raises an error or the call is cancelled, the unfinished upload is dropped.
+        """
+        self._check_writable()
+        key = keys.caller_object(self._log_id, name)
+        store = await self._store(storage)
+        await store.write_stream(key, WideStream(parts, 0, long_lived))
+        await self._confirm(store, key, name)
+
+    async def _store(self, storage: int) -> ObjectStore:
         stores = await self._stores()
         if not 0 <= storage < len(stores):
             raise InvalidRequest(f"log {self._log!r} has no storage number {storage}")
-        await self._create(stores[storage], key, name, data, long_lived=long_lived)
+        return stores[storage]
+
+    async def _confirm(self, store: ObjectStore, key: str, name: str) -> None:
         try:
             await self._manifest()
         except NotFound:
             # The log was deleted meanwhile, and its cleanup may have missed this object.
-            await stores[storage].delete([key])
+            await store.delete([key])
             raise
         except Unavailable as error:
             raise OutcomeUnknown(
@@ -195,7 +216,16 @@ class LogObjects:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
 
 
-async def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> None:
+async def storages_with_class(objects: LogObjects) -> set[int]:
+    """Return the numbers of the storages whose long-lived objects get a storage class."""
+    urls = objects._storages or (await objects._manifest()).storages  # noqa: SLF001  its own module
+    has_class = objects._env.has_storage_class  # noqa: SLF001  its own module
+    return {number for number, url in enumerate(urls) if has_class(url)}
+
+
+async def check_headroom(
+    objects: LogObjects, storage: int, size_bytes: int, *, frees_space: bool = True
+) -> None:
     """Raise NotWritten if a copy of a log's data would take too much of a local disk's headroom.
 
     Copies may use half of it, because the log is freed behind them. A small one may go further, so
@@ -203,6 +233,7 @@ async def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> 
 
     Args:
         storage: a result of ``objects.current_storage``.
+        frees_space: if false, the copy stays well clear of the headroom, where producers stop.
     """
     store = objects._env.places.objects(objects._storages[storage])  # noqa: SLF001  its own module
     if (path := store.local_path("copy")) is None:
@@ -210,5 +241,6 @@ async def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> 
     # If the disk cannot be measured, the write itself reports what is wrong.
     with suppress(OSError):
         free, headroom = await run_limited(store.url, partial(free_and_headroom, path))
-        if headroom and free - size_bytes < min(headroom // 2, 8 * size_bytes):
+        spare_bytes = min(headroom // 2, 8 * size_bytes) if frees_space else headroom + size_bytes
+        if headroom and free - size_bytes < spare_bytes:
             raise NotWritten(f"no room for {size_bytes} bytes in {path.parent}: free space there")

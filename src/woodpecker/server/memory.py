@@ -61,7 +61,7 @@ def streaming_within(
         "tail_bytes": budget,
         "queue_bytes": part_bytes(budget, Purpose.REQUESTS) * settings.workers // pchannels,
         "archive_object_bytes": object_bytes,
-        "archive_slice_bytes": object_bytes // 2,
+        "archive_built_bytes": object_bytes // 2,
         "assembly_bytes": part_bytes(budget, Purpose.RESPONSES) // 4,
     }
     settings = replace(settings, tail_bytes=settings.tail_bytes // settings.workers)

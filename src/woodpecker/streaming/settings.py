@@ -74,7 +74,8 @@ class StreamSettings:
     archive_interval_ms: int = 60_000  # between rounds, and between checks of age and size
     archive_min_age_ms: int = 60_000  # younger messages are copied only to spare a read
     archive_object_bytes: int = 32 * MIB
-    archive_slice_bytes: int = 16 * MIB
+    archive_slice_bytes: int = 1_000_000_000  # slices are joined up to this size
+    archive_built_bytes: int = 16 * MIB  # the limit of a slice that is built in memory
     archive_block_bytes: int = 256 << 10
     # Channels with the same retention get an object of their own if they have this much.
     archive_apart_bytes: int = 4 * MIB

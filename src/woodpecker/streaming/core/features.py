@@ -16,6 +16,7 @@
        quotas that limit the modes;
        grants and ACLs for groups of users, and the users of named issuers
 8      logs are split automatically, and those of a cluster that has shrunk share its PUTs
+9      slices of the archive are joined up to a gigabyte
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -34,7 +35,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 8  # what this version knows
+FIRST, LEVEL = 1, 9  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
@@ -64,6 +65,8 @@ GROUPS_AND_ISSUERS = 7
 JOURNALS_IN_DRAINS = 7
 # A split is permanent, so none is made unasked while an upgrade can still be rolled back.
 AUTOSCALING = 8
+# Older members would load a whole slice or object into memory.
+JOINS = 9
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

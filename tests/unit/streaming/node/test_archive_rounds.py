@@ -43,7 +43,7 @@ async def copied(member):
 async def write_object(member, new):
     leader = member.leader
     budget = leader.context.archive_budget
-    pace = ArchivePace(leader.runtime, budget, Work.TIDYING)
+    pace = ArchivePace(leader.runtime, budget, Work.MERGING)
     await leader.archive.write(new, pace)
 
 

@@ -21,7 +21,12 @@ LONG_LIVED_S = 30 * 86_400
 
 
 def slice_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
-    """Return the size at which a slice of this channel is full."""
+    """Return the size at which a slice of this channel is full if it is built in memory."""
+    return min(settings.archive_built_bytes, joined_bytes_of(fold, vcid, settings))
+
+
+def joined_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
+    """Return the size up to which the slices of this channel may be joined."""
     _, size_bytes = limits_of(fold, vcid)
     if size_bytes is None:
         return settings.archive_slice_bytes

@@ -19,6 +19,7 @@ GENTLE_SHARE = 0.1
 IDLE_SHARE = 0.8  # the least while no producer is active
 LONGEST_STEP_MS = 4.0
 FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
+MOST_MERGES = 4  # the objects that a node merges at once
 SLOW_UPLOAD_MS = 5_000.0
 # Each log that rounds read from the store has a window of requests in flight. On a store that is at
 # its limit, every write would wait behind all of them [C434].
@@ -26,15 +27,16 @@ MOST_FETCHING_LOGS = 2
 
 
 class Work(Enum):
-    """The kinds of work that are paced. Tidying is merging and compaction."""
+    """The kinds of work that are paced. Merging includes joining and moving slices."""
 
     COPYING = auto()
-    TIDYING = auto()
+    MERGING = auto()
+    COMPACTING = auto()
 
 
-# The debts, in objects, between which the share rises, and the share that it reaches. Tidying finds
-# a whole interval's work at once, so more debt is normal for it.
-_RISES = {Work.COPYING: (1, 4, 0.9), Work.TIDYING: (4, 64, 0.5)}
+# The debts, in objects, between which the share rises, and the share that it reaches. Merging and
+# compaction find a whole interval's work at once, so more debt is normal for them.
+_RISES = {Work.COPYING: (1, 4, 0.9), Work.MERGING: (2, 32, 0.5), Work.COMPACTING: (0.25, 4, 0.5)}
 
 
 class Allowance(Struct, frozen=True):

@@ -44,7 +44,7 @@ class ArchiveFigures:
         self, fold: Fold, runtime: Runtime, damaged: DamagedSlices, budget: ArchiveBudget
     ) -> None:
         self.copying = Debt(budget, Work.COPYING)
-        self.merging, self.compacting = Debt(budget, Work.TIDYING), Debt(budget, Work.TIDYING)
+        self.merging, self.compacting = Debt(budget, Work.MERGING), Debt(budget, Work.COMPACTING)
         self.rounds = self.copied_bytes = self.slowed_bytes_s = 0
         self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0

@@ -13,6 +13,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability import names
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
+from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import Replacement, Slice
 from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.node.archive.pace import ArchivePace
@@ -43,9 +44,10 @@ def _size_class(job: _Job) -> int:
 class Merger:
     """Carries out the rules of ``core/archive/merging.py`` for one leader."""
 
-    def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
+    def __init__(self, leader: PchannelLeader, *, compacted: bool) -> None:
         self._leader = leader
-        self._pace = pace
+        self._compacted = compacted
+        self._pace = ArchivePace(leader.runtime, leader.context.archive_budget, Work.MERGING)
         # For each channel, the slices in which nothing was left to merge.
         self._settled: dict[int, tuple[Slice, ...]] = {}
 
@@ -54,6 +56,9 @@ class Merger:
         await self._carry_out(await self._merges(), other_debt_bytes=0)
         left_bytes = self._leader.archive.figures.merging.size_bytes
         await self._carry_out(await self._moves(), other_debt_bytes=left_bytes)
+
+    def _is_own(self, vcid: int) -> bool:
+        return self._leader.sequencer.fold.policies.of(vcid).compact == self._compacted
 
     async def _merges(self) -> list[_Job]:
         fold, jobs, settled = self._leader.sequencer.fold, [], {}
@@ -93,7 +98,7 @@ class Merger:
         for some in portions:
             size_bytes = sum(job.size_bytes for job in some)
             async with (
-                leader.context.archive_budget.tidying,
+                leader.context.archive_budget.merging,
                 leader.context.budget.memory.reserve(Purpose.TIDYING, 2 * size_bytes),
             ):
                 await self._write_object(some)
@@ -107,7 +112,7 @@ class Merger:
         by_vcid: dict[int, list[_Job]] = {}
         sizes: Counter[int] = Counter()
         for job in jobs:
-            if not leader.archive.damaged.any_of(job.old):
+            if self._is_own(job.vcid) and not leader.archive.damaged.any_of(job.old):
                 by_vcid.setdefault(job.vcid, []).append(job)
                 sizes[job.vcid] += job.size_bytes
         fold, settings = leader.sequencer.fold, leader.settings
@@ -118,6 +123,7 @@ class Merger:
 
     async def _write_object(self, jobs: Sequence[_Job]) -> None:
         store, fold = self._leader.archive, self._leader.sequencer.fold
+        jobs = [job for job in jobs if self._is_own(job.vcid)]
         policies = {job.vcid: fold.policies.of(job.vcid) for job in jobs}
         found = await store.read_many([one for job in jobs for one in job.old])
         self._pace.start()

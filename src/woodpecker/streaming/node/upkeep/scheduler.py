@@ -79,7 +79,8 @@ class Upkeep:
             spawn(self._guarded(archiver.keep_checking()), f"archive checks of {leader.name}"),
             spawn(self._guarded(archiver.keep_following()), f"archive portions of {leader.name}"),
             spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
-            spawn(self._guarded(archiver.keep_tidying()), f"archive merges of {leader.name}"),
+            spawn(self._guarded(archiver.keep_merging()), f"archive merges of {leader.name}"),
+            spawn(self._guarded(archiver.keep_compacting()), f"compactions of {leader.name}"),
             spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
             spawn(self._watch(), f"end of {leader.name}"),
         ]
