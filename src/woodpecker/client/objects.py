@@ -8,7 +8,7 @@ version needs a new name.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -154,13 +154,7 @@ class LogObjects:
 
     async def list(self, prefix: str = "") -> list[LogObject]:
         """Return the objects whose names start with ``prefix``, sorted by name."""
-        root = keys.objects_prefix(self._log_id)
-        found = [
-            LogObject(name=info.key.removeprefix(root), size=info.size, storage=storage)
-            for storage, objects in enumerate(await self._stores())
-            async for page in objects.list(root + prefix)
-            for info in page
-        ]
+        found = [one async for page in pages_of(self, prefix) for one in page]
         return sorted(found, key=lambda one: one.name)
 
     async def delete(self, *names: str) -> None:
@@ -244,3 +238,14 @@ async def check_headroom(
         spare_bytes = min(headroom // 2, 8 * size_bytes) if frees_space else headroom + size_bytes
         if headroom and free - size_bytes < spare_bytes:
             raise NotWritten(f"no room for {size_bytes} bytes in {path.parent}: free space there")
+
+
+async def pages_of(objects: LogObjects, prefix: str) -> AsyncIterator[list[LogObject]]:
+    """Yield the result of ``objects.list`` in pages, one storage after the other."""
+    root = keys.objects_prefix(objects._log_id)  # noqa: SLF001  its own module
+    for storage, store in enumerate(await objects._stores()):  # noqa: SLF001  its own module
+        async for page in store.list(root + prefix):
+            yield [
+                LogObject(name=info.key.removeprefix(root), size=info.size, storage=storage)
+                for info in page
+            ]

@@ -240,6 +240,18 @@ class Gauge(Name):
         "from the subscription that is furthest behind to the tail, looked at every 5 min",
     )
     STREAM_ARCHIVE_BYTES = "stream_archive_bytes", "bytes", ("pchannel",), "size of the archive"
+    STREAM_ARCHIVE_SLICES = (
+        "stream_archive_slices",
+        "slices",
+        ("pchannel",),
+        "pieces of the archive, each of which takes up to 1 kB of the leader's memory",
+    )
+    STREAM_CHECKPOINT_BYTES = (
+        "stream_checkpoint_bytes",
+        "bytes",
+        ("pchannel",),
+        "size of the newest checkpoint; an estimate until the leader has written one",
+    )
     STREAM_ARCHIVE_DEAD = (
         "stream_archive_dead_bytes",
         "bytes",

@@ -13,8 +13,8 @@ in steps of a few milliseconds, and the event loop can do other things in betwee
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from collections.abc import Callable, Generator, Sequence
+from typing import Any
 
 import msgspec
 from xxhash import xxh3_128
@@ -23,13 +23,14 @@ from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.rows import from_wire, to_wire
 from woodpecker.streaming.core.archive.kept import Marks
-from woodpecker.streaming.core.archive.records import ArchiveObject, Policy
+from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.share import ShareGroup
 from woodpecker.streaming.core.queues.records import QueueRow
 from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.steps import SLICES_A_STEP, Steps, at_once, in_chunks
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.mirrors import LastCopy
@@ -40,6 +41,9 @@ from woodpecker.streaming.core.txn.records import PendingOffset, Target
 MAGIC = b"WPSC"
 FORMAT = 6
 ROWS_A_STEP = 200
+LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
+_SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
+_SLICES_AT = Archive.__struct_fields__.index("slices")
 _DIGEST_AT = 5
 _BODY_AT = 21
 
@@ -103,8 +107,6 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
     "policies": msgspec.msgpack.Decoder(tuple[int, Policy]).decode,
-    "archives": msgspec.msgpack.Decoder(tuple[int, Archive]).decode,
-    "archive_objects": msgspec.msgpack.Decoder(tuple[int, ArchiveObject]).decode,
     "uncopied": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "transactional_ids": msgspec.msgpack.Decoder(tuple[str, TransactionalId]).decode,
     "open_txns": msgspec.msgpack.Decoder(tuple[Target, tuple[OpenTxn, ...]]).decode,
@@ -133,13 +135,16 @@ _NAMES = {
 }
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
-
-Done = TypeVar("Done")
+_decode_archive = msgspec.msgpack.Decoder(tuple[int, Archive]).decode
+_decode_fields = msgspec.msgpack.Decoder(tuple[int, list[msgspec.Raw]]).decode
+_decode_elements = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_slice = msgspec.msgpack.Decoder(Slice).decode
+_decode_object = msgspec.msgpack.Decoder(tuple[int, ArchiveObject]).decode
 
 
 def encode_checkpoint(fold: Fold) -> bytes:
     """Encode a fold. Equal folds give equal bytes."""
-    return _at_once(encoding(fold))
+    return at_once(encoding(fold))
 
 
 def decode_checkpoint(data: bytes | memoryview, *, where: str = "checkpoint") -> Fold:
@@ -149,7 +154,7 @@ def decode_checkpoint(data: bytes | memoryview, *, where: str = "checkpoint") ->
         Corrupt: these are not the bytes that were written.
         InvalidRequest: a newer version wrote the checkpoint.
     """
-    return _at_once(decoding(data, where=where))
+    return at_once(decoding(data, where=where))
 
 
 def encoding(fold: Fold) -> Generator[None, None, bytes]:
@@ -166,6 +171,10 @@ def encoding(fold: Fold) -> Generator[None, None, bytes]:
     add(_array_head(len(_NAMES[version])))
     for name in _NAMES[version]:
         value = stored[name]
+        if name in _LARGE_TABLES:
+            add(_array_head(len(value)))
+            yield from _LARGE_TABLES[name](fold, add)
+            continue
         if name not in _TABLES:
             add(_encode(to_wire(value)))
             continue
@@ -201,6 +210,10 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
                 table[key] = from_wire(row)
                 if number % ROWS_A_STEP == 0:
                     yield
+        yield from _decoding_objects(wire.archive_objects, fold)
+        # The slices can now reuse the memory of these rows.
+        wire.archive_objects = []
+        yield from _decoding_archives(wire.archives, fold)
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: checkpoint: {error}", where=where) from error
     # The checksum does not cover the byte that names the format.
@@ -230,13 +243,64 @@ def digest_of(data: bytes | memoryview) -> str:
     return xxh3_128(data).hexdigest()
 
 
-def _at_once(work: Generator[None, None, Done]) -> Done:
-    while True:
-        try:
-            next(work)
-        except StopIteration as end:
-            done: Done = end.value
-            return done
+def _encoding_archives(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
+    work = 0
+    for vcid, archive in fold.archives.items():
+        fields = to_wire(msgspec.structs.replace(archive, slices=()))
+        add(_array_head(2) + _encode(vcid) + _array_head(len(fields)))
+        add(_elements(fields[:_SLICES_AT]) + _array_head(len(archive.slices)))
+        yield from in_chunks(archive.slices, lambda some: add(_elements(rows.slices_to_wire(some))))
+        add(_elements(fields[_SLICES_AT + 1 :]))
+        work += _SLICES_A_ROW + len(archive.slices)
+        if work >= SLICES_A_STEP:
+            work = 0
+            yield
+
+
+def _encoding_objects(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
+    objects = fold.archive_objects.values()
+    return in_chunks(objects, lambda some: add(_elements(rows.objects_to_wire(some))))
+
+
+def _decoding_archives(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
+    work = 0
+    for raw in stored:
+        vcid, archive = yield from _decoding_archive(raw)
+        fold.archives[vcid] = archive
+        work += _SLICES_A_ROW + len(archive.slices)
+        if work >= SLICES_A_STEP:
+            work = 0
+            yield
+
+
+def _decoding_archive(raw: msgspec.Raw) -> Steps[tuple[int, Archive]]:
+    if len(raw) <= LARGE_ROW_BYTES:
+        return _decode_archive(raw)
+    vcid, fields = _decode_fields(raw)
+    slices: list[Slice] = []
+    yield from in_chunks(
+        _decode_elements(fields[_SLICES_AT]), lambda some: slices.extend(map(_decode_slice, some))
+    )
+    fields[_SLICES_AT] = msgspec.Raw(_array_head(0))
+    _, archive = _decode_archive(_encode((vcid, fields)))
+    return vcid, msgspec.structs.replace(archive, slices=tuple(slices))
+
+
+def _decoding_objects(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
+    def put(some: list[msgspec.Raw]) -> None:
+        for _, row in map(_decode_object, some):
+            fold.archive_objects.put(row)
+
+    return in_chunks(stored, put)
+
+
+# These tables grow with the stored data, so their steps are measured in slices and objects.
+_LARGE_TABLES = {"archives": _encoding_archives, "archive_objects": _encoding_objects}
+
+
+def _elements(values: Sequence[Any]) -> bytes:
+    """Encode values as consecutive elements of an array."""
+    return _encode(values)[len(_array_head(len(values))) :]
 
 
 def _array_head(count: int) -> bytes:

@@ -191,6 +191,16 @@ _AS_TUPLE: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {
 }
 
 
+def slices_to_wire(slices: list[Slice]) -> list[Any]:
+    """Do the same as ``to_wire`` for many slices, most of which msgspec can take as they are."""
+    return [one if one.end_index else _slice_row(one) for one in slices]
+
+
+def objects_to_wire(objects: list[ArchiveObject]) -> list[Any]:
+    """Return the rows of a checkpoint for many objects."""
+    return [(one.token, _object_row(one)) for one in objects]
+
+
 def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
     """A value of the core as what is encoded."""
     # Most calls are for single fields, and a checkpoint has several rows for each channel.

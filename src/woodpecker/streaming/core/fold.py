@@ -49,6 +49,7 @@ from woodpecker.streaming.core.offsets import (
 from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.splits.slots import Cession, child_for
+from woodpecker.streaming.core.steps import Steps, at_once
 from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
@@ -410,11 +411,15 @@ class Fold:
 
     def cede(self, cession: Cession) -> None:
         """Remove the channels that a child has taken over, as the ``Cede`` record does."""
+        at_once(self.ceding(cession))
+
+    def ceding(self, cession: Cession) -> Steps[None]:
+        """Do the work of ``cede`` in steps. Nobody may use the fold meanwhile."""
         if cession not in self.ceded:
             self.ceded = (*self.ceded, cession)
-            self.retain(lambda vcid: not cession.covers(vcid))
+            yield from self.retaining(lambda vcid: not cession.covers(vcid))
 
-    def retain(self, keeps: Callable[[int], bool]) -> None:
+    def retaining(self, keeps: Callable[[int], bool]) -> Steps[None]:
         """Reduce the tables to one side of a split. The side that keeps vcid 0 keeps the groups.
 
         Unlike ``drop_channel``, this aborts no transaction and counts no slice as dead.
@@ -423,7 +428,7 @@ class Fold:
             if name not in SHARED_TABLES:
                 getattr(self, name).retain(keeps)
         self.sessions.retain_sessions(keeps, self.open)
-        self.archive_objects.retain_slices(self.archives.values())
+        yield from self.archive_objects.retaining_slices(self.archives.values())
 
     def _raise_start(self, vcid: int, cut: kinds.Cut, tick: int) -> None:
         if (known := self.offsets.get(vcid)) is not None:

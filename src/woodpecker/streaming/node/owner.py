@@ -44,7 +44,12 @@ from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.read.lineage import open_lineage
 from woodpecker.streaming.node.splitting import Splitting, delete_cancelled_children, settled_layout
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import (
+    Progress,
+    fold_rest,
+    in_steps,
+    load_checkpoint,
+)
 from woodpecker.streaming.node.upkeep.forks import load_history, save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.restore import Restoring
@@ -433,14 +438,14 @@ class PchannelOwner:
                 history = History((*history.forks, fork))
         except WoodpeckerError as error:
             raise CannotOpen(str(error)) from error
+        # The leader indexes the fold, so the rows that children have taken must go first [C205].
+        cessions = [one.cession for one in splits_of(layout, self.name)[len(fold.ceded) :]]
+        for cession in cessions:
+            await in_steps(self._context.runtime, fold.ceding(cession))
         # Check again, because folding takes time.
         self._check_clock()
         self._warn_if_ahead(fold)
         self._context.layouts.note(layout)
-        # The leader indexes the fold, so the rows that children have taken must go first [C205].
-        cessions = [one.cession for one in splits_of(layout, self.name)[len(fold.ceded) :]]
-        for cession in cessions:
-            fold.cede(cession)
         leader = self.leader = PchannelLeader(
             self._context,
             self.name,

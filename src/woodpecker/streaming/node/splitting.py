@@ -22,7 +22,7 @@ from woodpecker.streaming.core.cluster.owner import SplitState
 from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits import layout as splits
-from woodpecker.streaming.core.splits.cutting import child_fold, split_refusal
+from woodpecker.streaming.core.splits.cutting import cutting_child, split_refusal
 from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
 from woodpecker.streaming.core.splits.needs import needs_of
 from woodpecker.streaming.core.splits.slots import SLOTS, Cession
@@ -32,7 +32,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.sequencer import moved
-from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import in_steps, put_first_checkpoint
 from woodpecker.streaming.node.upkeep.forks import put_fork
 from woodpecker.streaming.node.upkeep.retention import layout_of
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
@@ -40,6 +40,8 @@ from woodpecker.streaming.requests.splits import Portion
 
 PREPARE_TIMEOUT_S = 60.0
 PAUSE_TIMEOUT_S = 10.0
+# The pause may last a second longer for this many slices, which are a megabyte of checkpoints.
+SLICES_A_SECOND = 5_000
 ROLL_POLL_MS = 100.0
 # Sealing is repeated before the pause while more than this has been written in the meantime.
 SHORT_SEAL_BYTES = 8 << 20
@@ -122,7 +124,8 @@ class Splitting:
             with suppress(WoodpeckerError):
                 await change_layout(self._records, partial(splits.cancelled, token=self._token))
             raise
-        async with asyncio.timeout(PAUSE_TIMEOUT_S):
+        slices = self._leader.sequencer.fold.archives.count_slices()
+        async with asyncio.timeout(PAUSE_TIMEOUT_S + slices // SLICES_A_SECOND):
             await self._pause()
             await _finish_all(
                 self._close_log(),
@@ -200,7 +203,7 @@ class Splitting:
     async def _create_child(self, cession: Cession, portion: Portion) -> None:
         """Create a log that can be opened like any other, once it has a pchannel record [C203]."""
         leader = self._leader
-        fold = child_fold(leader.sequencer.fold, cession)
+        fold = await in_steps(leader.runtime, cutting_child(leader.sequencer.fold, cession))
         parent = await self._env.catalog.read(leader.log.name, log_id=leader.log.log_id)
         name = splits.log_of(cession.child)
         log = await create_continuation(self._env, name, parent, fold.next_seq)

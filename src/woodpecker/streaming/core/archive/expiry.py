@@ -6,6 +6,8 @@ transaction holds. It counts only committed messages towards a size limit.
 
 from __future__ import annotations
 
+from bisect import bisect_left
+
 from msgspec import Struct, structs
 
 from woodpecker.streaming.core.archive.kept import left, size_of
@@ -165,13 +167,14 @@ def cut_after(last: Slice) -> ExactCut:
 
 def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> ExactCut | None:
     """Return the record that raises a channel's start past its expired slices, if any [C53]."""
-    cut = None
-    for one in fold.archives.of(vcid).slices:
-        further = cut_after(one)
-        if not expiry.covers(further, one.last_tick):
-            break
-        cut = further
-    return cut
+    slices = fold.archives.of(vcid).slices
+
+    def stays(one: Slice) -> bool:
+        return not expiry.covers(cut_after(one), one.last_tick)
+
+    if not slices or stays(slices[0]):
+        return None
+    return cut_after(slices[bisect_left(slices, x=True, lo=1, key=stays) - 1])
 
 
 def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:

@@ -7,6 +7,7 @@ from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.steps import Steps, at_once
 
 
 def split_refusal(fold: Fold) -> Refusal | None:
@@ -34,10 +35,15 @@ def child_fold(fold: Fold, cession: Cession) -> Fold:
 
     The parent's fold is not changed, so the cessions of one attempt must not share a slot.
     """
+    return at_once(cutting_child(fold, cession))
+
+
+def cutting_child(fold: Fold, cession: Cession) -> Steps[Fold]:
+    """Do the work of ``child_fold`` in steps."""
     child = fold.copy()
-    child.retain(cession.covers)
+    yield from child.retaining(cession.covers)
     child.parent, child.ceded = cession.parent, ()
-    child.archive_objects.inherit_from(cession.parent)
+    yield from child.archive_objects.inheriting_from(cession.parent)
     child.open.ignored = 0
     # The child's log never had cursors that would have to be deleted.
     child.subscriptions.subscriptions_from = 0

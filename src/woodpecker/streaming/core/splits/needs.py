@@ -85,7 +85,8 @@ def shared_bytes(
     lowered = [
         (token, live_bytes)
         for token, one in fold.archive_objects.items()
-        if (live_bytes := sum(other.get(token, 0) for other in others)) < one.others_bytes
+        if one.others_bytes
+        and (live_bytes := sum(other.get(token, 0) for other in others)) < one.others_bytes
     ]
     return [
         SharedBytes(others=tuple(lowered[first : first + MOST_SHARED]))

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
 from operator import attrgetter
+from typing import Self
 
 from msgspec import Struct, structs
 
@@ -17,6 +18,7 @@ from woodpecker.streaming.core.archive.records import (
     Replacement,
     Slice,
 )
+from woodpecker.streaming.core.steps import Steps, in_chunks
 from woodpecker.streaming.core.tables.base import Table, VcidTable
 
 _END_SEQ, _END_OFFSET = attrgetter("end_seq"), attrgetter("end_offset")
@@ -57,7 +59,9 @@ class Archive(Struct, frozen=True, array_like=True):
         if not places:
             return 0
         token, at = places[0]
-        for number, one in enumerate(self.slices):
+        # Most replacements are of new slices.
+        for number in reversed(range(len(self.slices))):
+            one = self.slices[number]
             if one.token == token and one.at == at:
                 found = tuple(each.place for each in self.slices[number : number + len(places)])
                 return number if found == places else None
@@ -68,7 +72,48 @@ NO_ARCHIVE = Archive()
 
 
 class ObjectTable(Table[int, ArchiveObject]):
-    """Holds by token the objects that have at least one listed slice."""
+    """Holds by token the objects that have at least one listed slice.
+
+    Change rows only through its methods, which keep the sums current.
+
+    Attributes:
+        live_bytes: the size of the listed slices.
+        stored_bytes: the size of the objects. One that several logs use is divided among them.
+        on_drop: is called with each object that leaves the table. A copy does not inherit it.
+    """
+
+    # As slots, these are not stored in checkpoints.
+    __slots__ = ("live_bytes", "on_drop", "stored_bytes")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.live_bytes = self.stored_bytes = 0
+        self.on_drop: Callable[[ArchiveObject], None] | None = None
+
+    def copy(self) -> Self:
+        """Return an independent table with the same sums."""
+        made = type(self)()
+        made.update(self)
+        made.live_bytes, made.stored_bytes = self.live_bytes, self.stored_bytes
+        return made
+
+    def put(self, row: ArchiveObject) -> None:
+        """Add or replace a row."""
+        if (old := self.get(row.token)) is not None:
+            self.live_bytes -= old.live_bytes
+            self.stored_bytes -= _share_of(old)
+        self[row.token] = row
+        self.live_bytes += row.live_bytes
+        self.stored_bytes += _share_of(row)
+
+    def remove(self, key: int) -> ArchiveObject:
+        """Remove a row, report it and return it."""
+        old = self.pop(key)
+        self.live_bytes -= old.live_bytes
+        self.stored_bytes -= _share_of(old)
+        if self.on_drop is not None:
+            self.on_drop(old)
+        return old
 
     def add_slices(
         self, slices: Iterable[Slice], new: Mapping[int, ArchiveObject], tick: int
@@ -82,23 +127,33 @@ class ObjectTable(Table[int, ArchiveObject]):
         for one in slices:
             self._count(self[one.token], -one.size_bytes, tick)
 
-    def retain_slices(self, archives: Iterable[Archive]) -> None:
+    def retaining_slices(self, archives: Iterable[Archive]) -> Steps[None]:
         """Keep the objects of one side of a split. The other side's slices stay live [C216]."""
-        own = Counter[int]()
-        for archive in archives:
-            for one in archive.slices:
-                own[one.token] += one.size_bytes
-        for token, known in list(self.items()):
-            if token in own:
-                others = known.used_bytes - own[token]
-                self[token] = structs.replace(known, live_bytes=own[token], others_bytes=others)
-            else:
-                del self[token]
+        own: dict[int, int] = {}
 
-    def inherit_from(self, parent: str) -> None:
+        def add_up(slices: list[Slice]) -> None:
+            for one in slices:
+                own[one.token] = own.get(one.token, 0) + one.size_bytes
+
+        def divide(rows: list[ArchiveObject]) -> None:
+            for known in rows:
+                if (live_bytes := own.get(known.token)) is None:
+                    self.remove(known.token)
+                elif live_bytes != known.live_bytes:
+                    others = known.used_bytes - live_bytes
+                    self.put(structs.replace(known, live_bytes=live_bytes, others_bytes=others))
+
+        yield from in_chunks(chain.from_iterable(one.slices for one in archives), add_up)
+        yield from in_chunks(list(self.values()), divide)
+
+    def inheriting_from(self, parent: str) -> Steps[None]:
         """Note in a child's first fold that its objects are stored by its ancestors [C213]."""
-        for token, known in self.items():
-            self[token] = structs.replace(known, stored_in=known.stored_in or parent)
+
+        def inherit(rows: list[ArchiveObject]) -> None:
+            for known in rows:
+                self[known.token] = structs.replace(known, stored_in=known.stored_in or parent)
+
+        return in_chunks(self.values(), inherit)
 
     def lower_others(self, others: Iterable[tuple[int, int]], tick: int) -> None:
         """Count slices of other logs as dead, given by token the bytes that they still use."""
@@ -109,11 +164,11 @@ class ObjectTable(Table[int, ArchiveObject]):
     def _count(self, known: ArchiveObject, more_bytes: int, tick: int) -> None:
         live_bytes = known.live_bytes + more_bytes
         if not live_bytes:
-            del self[known.token]
+            self.remove(known.token)
             return
         has_dead = live_bytes + known.others_bytes < known.size_bytes
         dead_tick = (known.dead_tick or tick) if has_dead else 0
-        self[known.token] = structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick)
+        self.put(structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick))
 
 
 class ArchiveTable(VcidTable[Archive]):
@@ -122,6 +177,10 @@ class ArchiveTable(VcidTable[Archive]):
     def of(self, vcid: int) -> Archive:
         """Return a channel's archive, which may be empty."""
         return self.get(vcid, NO_ARCHIVE)
+
+    def count_slices(self) -> int:
+        """Return the number of slices of all channels."""
+        return sum(len(one.slices) for one in self.values())
 
     def extend(self, change: Extension) -> None:
         """Append the slices of a round and move the end."""
@@ -185,6 +244,10 @@ class PolicyTable(VcidTable[Policy]):
             self.pop(vcid, None)
         else:
             self[vcid] = policy
+
+
+def _share_of(one: ArchiveObject) -> int:
+    return one.size_bytes * one.live_bytes // one.used_bytes if one.others_bytes else one.size_bytes
 
 
 def _content_of(slices: Iterable[Slice]) -> int:

@@ -14,7 +14,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.pace import ArchiveBudget, Debt
 
-COUNT_EVERY_MS = 5_000.0  # counting looks at every object and every channel that is being written
+COUNT_EVERY_MS = 5_000.0  # counting looks at every channel
 MOST_DUE = 1_024  # portions; any further ones count as part of the last
 
 
@@ -31,6 +31,7 @@ class ArchiveFigures:
         stored_bytes: the size of the objects that the fold lists. An object that several logs
             use after a split is divided among them.
         dead_bytes: the part of them that no slice uses any more.
+        slices: the number of slices that the fold lists.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
         damaged_slices: the number of slices that merging or compaction could not read.
         copying: what is due, and has not been gathered by a round.
@@ -48,6 +49,7 @@ class ArchiveFigures:
         self.rounds = self.copied_bytes = self.slowed_bytes_s = 0
         self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
+        self.slices = 0
         self._damaged = damaged
         self._fold = fold
         self._runtime = runtime
@@ -97,9 +99,7 @@ class ArchiveFigures:
         if seq == fold.next_seq or now_ms < counted_ms + COUNT_EVERY_MS or not is_archived(fold):
             return
         self._counted = fold.next_seq, now_ms
-        objects = fold.archive_objects.values()
-        self.stored_bytes = sum(
-            one.size_bytes * one.live_bytes // one.used_bytes for one in objects
-        )
-        self.dead_bytes = self.stored_bytes - sum(one.live_bytes for one in objects)
+        self.slices = fold.archives.count_slices()
+        self.stored_bytes = fold.archive_objects.stored_bytes
+        self.dead_bytes = self.stored_bytes - fold.archive_objects.live_bytes
         self.backlog_bytes = uncopied_bytes(fold)

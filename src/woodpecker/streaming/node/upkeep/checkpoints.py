@@ -12,15 +12,19 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Generator
+from collections.abc import AsyncIterator, Callable, Generator
 from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker import Log
+from woodpecker.client.objects import TRIES
 from woodpecker.core.staleness import StaleMetadata, stale_error
-from woodpecker.errors import Corrupt, NotFound, OutOfRange, WoodpeckerError
+from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown, OutOfRange, WoodpeckerError
+from woodpecker.host.direct_file import make_buffer
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import reserve_checkpoints
@@ -34,6 +38,8 @@ from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, delete_un
 
 KEPT = 2
 PREFIX = "checkpoints/"
+# A larger checkpoint is transferred in parts, so that no request takes long.
+PART_BYTES, PARTS_AT_ONCE = 4 << 20, 4
 Done = TypeVar("Done")
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -101,11 +107,39 @@ async def read_checkpoint(log: Log, ref: CheckpointRef, runtime: Runtime) -> Fol
 
 async def _read(log: Log, ref: CheckpointRef) -> memoryview:
     """Read a checkpoint's bytes and verify their digest. Raises: Corrupt, NotFound, Unavailable."""
-    data = memoryview(await log.objects.get(ref.object))
+    data = await _download(log, ref)
     if digest_of(data) != ref.digest:
         where = _where(log, ref)
         raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
     return data
+
+
+async def _download(log: Log, ref: CheckpointRef) -> memoryview:
+    if ref.size <= PART_BYTES:
+        return memoryview(await log.objects.get(ref.object))
+    data = memoryview(make_buffer(ref.size))[: ref.size]
+    sizes = []
+
+    async def read_part(at: int) -> None:
+        part = await log.objects.read(ref.object, start=at, length=min(PART_BYTES, ref.size - at))
+        data[at : at + len(part)] = part
+        sizes.append(len(part))
+
+    await in_pool(read_part, range(0, ref.size, PART_BYTES), PARTS_AT_ONCE)
+    return data[: sum(sizes)]
+
+
+async def _upload(log: Log, runtime: Runtime, name: str, data: bytes) -> None:
+    async def parts() -> AsyncIterator[memoryview]:
+        for at in range(0, len(data), PART_BYTES):
+            yield memoryview(data)[at : at + PART_BYTES]
+
+    if len(data) <= PART_BYTES:
+        await log.objects.put(name, data)
+    else:
+        await with_retries(
+            runtime, lambda: log.objects.put_stream(name, parts()), OutcomeUnknown, tries=TRIES
+        )
 
 
 def _decoding(data: memoryview, log: Log, ref: CheckpointRef) -> Generator[None, None, Fold]:
@@ -224,7 +258,9 @@ async def put_checkpoint(log: Log, runtime: Runtime, fold: Fold, name: str) -> C
     """Write the object and read it back [C27]. Raises: the errors of ``write_checkpoint``."""
     data = await in_steps(runtime, encoding(fold))
     ref = ref_of(fold, name, data)
-    await log.objects.put(name, data)
+    await _upload(log, runtime, name, data)
+    # What is read back takes its place in memory.
+    del data
     await _read(log, ref)
     return ref
 

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
+from woodpecker.streaming.node.upkeep.checkpoints import in_steps
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds, OwnNeeds
@@ -62,7 +63,7 @@ class Freeing:
         waiting = self._waiting()
         if self._is_sweep_due() or waiting.unnamed_at or self._are_reports_due():
             return True
-        if waiting.unneeded and waiting != self._done:
+        if self._dead.has_work or (waiting.unneeded and waiting != self._done):
             return True
         self._next_ms = now_ms + self._leader.settings.free_interval_ms
         return False
@@ -78,14 +79,15 @@ class Freeing:
             await self._sweep()
         elif self._are_reports_due():
             await self._family.read()
-            self._dead.notice_released()
+            await in_steps(leader.runtime, self._dead.noticing_returned())
+        await in_steps(leader.runtime, self._dead.noticing())
         waiting = self._waiting()
         await leader.settled()
         stored = await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))
         record = stored.record or CheckpointsRecord()
         layout = await layout_of(leader)
         if has_archive:
-            await self._dead.delete(layout.safe)
+            self._dead.release(layout.safe)
             await self._needs.publish(layout.safe)
         waiting = self._with_unsafe(waiting)
         has_reserve = leader.sequencer.fold.features >= ARCHIVE
@@ -96,6 +98,13 @@ class Freeing:
         if steps.needs_checkpoint:
             await self._advance_checkpoints(record)
         self._done = None if steps.free_to or steps.needs_roll else waiting
+
+    async def keep_deleting(self) -> None:
+        """List and delete objects as the steps ask for it, until cancelled [C550]."""
+        await self._dead.run(self._hurry)
+
+    def _hurry(self) -> None:
+        self._next_ms = self._leader.runtime.monotonic_ms()
 
     def _is_sweep_due(self) -> bool:
         leader = self._leader
@@ -141,11 +150,11 @@ class Freeing:
     async def _sweep(self) -> None:
         """Look for leftover objects, and for subscriptions created while their channel was deleted."""
         leader = self._leader
-        await self._dead.sweep()
+        self._dead.request_sweep()
         fold = leader.sequencer.fold
         if fold.parent or fold.ceded:
             layout = await self._family.update_shared_bytes()
-            self._dead.notice_released()
+            await in_steps(leader.runtime, self._dead.noticing_returned())
             await self._needs.check_stored(layout)
         if not fold.subscriptions.is_valid and (deleted := set(fold.deleted)):
             await leader.settled()

@@ -170,7 +170,7 @@ class Counts:
 
     def show(
         self, fold: Fold, ticks: Ticks, rate: RateState, *, now_us: int, unsaved_bytes: int,
-        cursor_lag: int, tail: int, catchup: int,
+        checkpoint_bytes: int, cursor_lag: int, tail: int, catchup: int,
     ) -> None:  # fmt: skip
         """Set the gauges of this pchannel."""
         oldest_us = min((txns[0].tick for txns in fold.open_txns.values()), default=now_us)
@@ -182,6 +182,7 @@ class Counts:
             (Gauge.STREAM_LOW_LAG, fold.next_seq - fold.low),
             (Gauge.STREAM_TICK_AHEAD, max(0, ticks.last - now_us) / 1000),
             (Gauge.STREAM_UNCHECKPOINTED, unsaved_bytes),
+            (Gauge.STREAM_CHECKPOINT_BYTES, checkpoint_bytes),
             (Gauge.STREAM_CURSOR_LAG, cursor_lag),
         ):
             self._observer.gauge(name, value, pchannel=self._pchannel)
@@ -192,6 +193,7 @@ class Counts:
         """Set the gauges of the archive, to zero if there are no figures."""
         for name, value in (
             (Gauge.STREAM_ARCHIVE_BYTES, figures and figures.stored_bytes),
+            (Gauge.STREAM_ARCHIVE_SLICES, figures and figures.slices),
             (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
@@ -223,5 +225,5 @@ class Counts:
         empty = Fold()
         self.show(
             empty, Ticks(last=0, limit=0, acked=0), RateState(), now_us=0, unsaved_bytes=0,
-            cursor_lag=0, tail=0, catchup=0,
+            checkpoint_bytes=0, cursor_lag=0, tail=0, catchup=0,
         )  # fmt: skip

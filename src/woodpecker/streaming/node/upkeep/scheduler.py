@@ -28,12 +28,11 @@ from woodpecker.streaming.node.upkeep.checkpoints import (
 )
 from woodpecker.streaming.node.upkeep.freeing import Freeing
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
-from woodpecker.streaming.node.write.pressure import SOFT_UNSAVED_BYTES, loads_of
+from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
 
 LOOK_MS = 1000.0
 SUBSCRIPTIONS_MS = 30_000.0
-LARGE_CHECKPOINT_BYTES = 1 << 20
-LOG_PER_CHECKPOINT = 16  # between large checkpoints, the log grows by this many times their size
+SLICE_ROW_BYTES = 100
 # In a bucket, a checkpoint is also due once the number of channels has changed by this many, and
 # by this share. Channels are created in small blocks, each of which costs a successor a request.
 UNSAVED_CHANNELS, UNSAVED_SHARE = 512, 1 / 16
@@ -59,7 +58,8 @@ class Upkeep:
         self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
         self._saved_channels = len(leader.sequencer.fold.vchannels)
-        self._checkpoint_bytes = 0  # the size of the newest checkpoint
+        # The size of the newest checkpoint. It is estimated until this leader has written one.
+        self._checkpoint_bytes = SLICE_ROW_BYTES * leader.sequencer.fold.archives.count_slices()
         # The highest seq that a leftover checkpoint can have, or None once all have been swept.
         self._leftover_seq: int | None = leader.sequencer.fold.next_seq - 1
         self._changed_ms: float | None = None  # when unsaved changes were first noticed
@@ -82,6 +82,7 @@ class Upkeep:
             spawn(self._guarded(archiver.keep_merging()), f"archive merges of {leader.name}"),
             spawn(self._guarded(archiver.keep_compacting()), f"compactions of {leader.name}"),
             spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
+            spawn(self._guarded(self._freeing.keep_deleting()), f"deletions of {leader.name}"),
             spawn(self._watch(), f"end of {leader.name}"),
         ]
         if not leader.counts.is_silent:
@@ -150,7 +151,7 @@ class Upkeep:
             leader.sequencer.adjust_clock(leader.context.clock.agreed_us)
             self.bytes_s, before = leader.written_bytes - before, leader.written_bytes
             self.uncheckpointed_bytes = leader.written_bytes - self._saved_bytes
-            loads = loads_of(leader, self.uncheckpointed_bytes)
+            loads = loads_of(leader, self.uncheckpointed_bytes, self._checkpoint_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
             self._slowed.look()
@@ -193,6 +194,7 @@ class Upkeep:
                 leader.rate,
                 now_us=leader.runtime.now_us(),
                 unsaved_bytes=self.uncheckpointed_bytes,
+                checkpoint_bytes=self._checkpoint_bytes,
                 cursor_lag=self._cursor_lag,
                 tail=leader.listeners.count - leader.reading,
                 catchup=leader.reading,
@@ -205,10 +207,7 @@ class Upkeep:
             return False
         if self._changed_ms is None:
             self._changed_ms = leader.runtime.monotonic_ms()
-        # A large archive makes checkpoints large, but waiting must not slow producers down.
-        paced_bytes = min(LOG_PER_CHECKPOINT * self._checkpoint_bytes, SOFT_UNSAVED_BYTES // 2)
-        if self._checkpoint_bytes < LARGE_CHECKPOINT_BYTES:
-            paced_bytes = 0
+        paced_bytes = spacing_bytes(self._checkpoint_bytes)
         return (
             self.uncheckpointed_bytes >= max(settings.checkpoint_bytes, paced_bytes)
             or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms

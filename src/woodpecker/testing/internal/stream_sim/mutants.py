@@ -27,7 +27,7 @@ from woodpecker.streaming.core.read import assembly
 from woodpecker.streaming.core.read.assembly import Assembly
 from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.cutting import cutting_child
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
@@ -348,9 +348,9 @@ def stream_rights_are_not_asked_for() -> Patches:
 
 @mutant("a child gets its partitions' subscriptions", STREAM)
 def stream_child_has_no_subscriptions() -> Patches:
-    def incomplete(fold: Fold, cession: Cession) -> Fold:
-        child = child_fold(fold, cession)
+    def incomplete(fold: Fold, cession: Cession) -> Generator[None, None, Fold]:
+        child = yield from cutting_child(fold, cession)
         child.subscriptions.clear()
         return child
 
-    return [(splitting, "child_fold", incomplete)]
+    return [(splitting, "cutting_child", incomplete)]

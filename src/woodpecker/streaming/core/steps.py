@@ -1,0 +1,31 @@
+"""Long computations are generators, so that a driver can serve requests between their steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from itertools import islice
+from typing import TypeVar
+
+SLICES_A_STEP = 5_000  # or as many objects; this takes a few milliseconds
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+
+
+def at_once(work: Steps[T]) -> T:
+    """Run all steps, and return the result."""
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            done: T = end.value
+            return done
+
+
+def in_chunks(items: Iterable[T], handle: Callable[[list[T]], object]) -> Steps[None]:
+    """Pass the items to ``handle`` in chunks, and end a step after each full chunk."""
+    rest = iter(items)
+    while chunk := list(islice(rest, SLICES_A_STEP)):
+        handle(chunk)
+        if len(chunk) == SLICES_A_STEP:
+            yield
