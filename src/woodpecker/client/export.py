@@ -14,9 +14,10 @@ from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import register_before
 from woodpecker.client.cursor import cursors_of, ordinary_cursors
 from woodpecker.client.environment import Environment
-from woodpecker.client.export_output import Earlier, FileOutput, Output
+from woodpecker.client.export_output import Earlier, FileOutput, Output, Vanished
 from woodpecker.client.holds import holding
 from woodpecker.client.kept import on_kept
+from woodpecker.client.large_objects import Checker, in_parts, is_large
 from woodpecker.client.objects import LogObjects
 from woodpecker.client.reader_start import find_acknowledged_tail
 from woodpecker.codec import export_file as form
@@ -396,6 +397,7 @@ class _Export:
             loads = (
                 PrefetchLoad(size_bytes=info.size, start=partial(_load_object, objects, info))
                 for info in new
+                if not is_large(info.size)
             )
             loaded = in_order(
                 self._env.runtime, loads, max_loads=OBJECTS_AT_ONCE, max_bytes=OBJECTS_AHEAD_BYTES
@@ -403,10 +405,49 @@ class _Export:
             async with closing(loaded):
                 async for info, data in loaded:
                     if data is not None:
-                        output.check_object(info.key[len(prefix) :], data)
-                        await output.add_object(info.key[len(prefix) :], info, data)
+                        name = info.key[len(prefix) :]
+                        checker = Checker(output.checks_of(name), len(data))
+                        checker.take(data)
+                        output.note_checks(name, checker)
+                        await output.add_object(name, info, data)
                         count += 1
+            for info in new:
+                if is_large(info.size):
+                    count += await self._write_large(output, objects, info.key[len(prefix) :], info)
         return count
+
+    async def _write_large(
+        self, output: Output, objects: ObjectStore, name: str, info: ObjectInfo
+    ) -> bool:
+        """Copy an object part by part. Return False if it was deleted meanwhile [C575]."""
+        etags, checkers = set[str](), list[Checker]()
+
+        async def read(start: int, length: int) -> Buffer:
+            try:
+                data, found = await objects.get(info.key, start=start, length=length)
+            except NotFound as error:
+                raise Vanished from error
+            etags.add(found.etag)
+            if len(etags) > 1 or (found.size, len(data)) != (info.size, length):
+                raise Unavailable(
+                    f"log {self._name!r}: object {name!r} was replaced during its export; try again"
+                )
+            return data
+
+        async def parts() -> AsyncIterator[Buffer]:
+            checkers.append(checker := Checker(output.checks_of(name), info.size))
+            async with closing(in_parts(self._env.runtime, read, info.size)) as loaded:
+                async for part in loaded:
+                    checker.take(part)
+                    yield part
+
+        try:
+            await output.add_large_object(name, info, parts)
+        except Vanished:
+            return False
+        # The output may have read the object more than once, and keeps what it read last.
+        output.note_checks(name, checkers[-1])
+        return True
 
     async def _check_replicas(self, output: Output, cursors: list[StoredCursor]) -> None:
         """Note the replicas that could not start from the copy, for lack of an intact snapshot.

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import BinaryIO, Self, TypeVar
 
+from woodpecker.client.large_objects import Checker, Checks
 from woodpecker.codec import export_file as form
 from woodpecker.codec import records
 from woodpecker.codec.block import Buffer
@@ -19,6 +20,7 @@ from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
+from woodpecker.segments.prefetch import closing
 from woodpecker.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20
@@ -28,8 +30,12 @@ T = TypeVar("T")
 Advance = Callable[[int], None]
 """A callback that receives the number of bytes that were done since its last call."""
 
-Checks = Mapping[int, Callable[[Buffer], object]]
-"""By the position of each part of an object, a function of all its data that may raise Corrupt."""
+Parts = Callable[[], AsyncIterator[Buffer]]
+"""Reads a large object from its beginning. The iterator may raise Vanished, and must be closed."""
+
+
+class Vanished(Exception):
+    """An object was deleted while it was being read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,20 +94,17 @@ class Output(ABC):
         """Append an object of a layer above. ``info`` is from the listing of its store."""
 
     @abstractmethod
+    async def add_large_object(self, name: str, info: ObjectInfo, parts: Parts) -> None:
+        """Append an object without holding it. Raises: Vanished, and then nothing was appended."""
+
+    @abstractmethod
     async def finish(self) -> None:
         """Complete the export."""
 
-    def check_object(self, name: str, data: Buffer) -> None:
-        """Run the checks of an object, and note their results."""
-        passed = []
-        for at, check in self.checks_of(name).items():
-            try:
-                check(data)
-            except Corrupt as error:
-                self.damage.append(error)
-            else:
-                passed.append(at)
-        self.checked[name] = tuple(passed)
+    def note_checks(self, name: str, checker: Checker) -> None:
+        """Note the results of an object's checks."""
+        self.damage += checker.damage
+        self.checked[name] = tuple(checker.passed)
 
     def reuse_blocks(self, segment_id: int) -> None:
         """Append the blocks that ``earlier`` has of this segment."""
@@ -148,6 +151,21 @@ class FileOutput(Output):
         self.digests[name] = records.digest_of(data)
         await self.frame(form.OBJECT, form.pack_named(name, data))
 
+    async def add_large_object(self, name: str, info: ObjectInfo, parts: Parts) -> None:
+        before, digest, front = self.checksum.copy(), Checksum(), form.pack_named(name, b"")
+        await self._write(form.frame(form.OBJECT, len(front) + info.size) + front)
+        try:
+            async with closing(parts()) as loaded:
+                async for part in loaded:
+                    digest.update(part)
+                    await self._write(part)
+        except Vanished:
+            await self._flush()
+            self.checksum, self.size_bytes = before, before.size_bytes
+            await _in_thread(self._target, self._truncate)
+            raise
+        self.digests[name] = digest.hex
+
     async def finish(self) -> None:
         """Make the file durable and give it its name."""
         await self._flush()
@@ -159,6 +177,12 @@ class FileOutput(Output):
             raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
         begin_step()
         return close_if_late(self._part.open("wb"))
+
+    def _truncate(self) -> None:
+        assert self._file is not None
+        begin_step()
+        self._file.seek(self.size_bytes)
+        self._file.truncate()
 
     def _discard(self) -> None:
         assert self._file is not None

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
+from woodpecker.client import large_objects
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.deletion import delete_log
@@ -144,10 +145,11 @@ class Frames(ABC):
     Attributes:
         offset: the size of the frames since ``start``.
         checksum: what the last frame must record.
+        left_bytes: how much of a large object ``next`` has left for ``next_part``.
     """
 
     def __init__(self, advance: Advance | None) -> None:
-        self.offset = 0
+        self.offset = self.left_bytes = 0
         self.checksum = Checksum()
         self._advance = advance
 
@@ -162,7 +164,14 @@ class Frames(ABC):
 
     @abstractmethod
     async def next(self) -> tuple[bytes, memoryview, str]:
-        """Return the next frame's type, payload and location. TAIL is the last."""
+        """Return the next frame's type, payload and location. TAIL is the last.
+
+        The payload of a large object may end anywhere after its name.
+        """
+
+    @abstractmethod
+    async def next_part(self) -> Buffer:
+        """Return more of a large object. Call it until ``left_bytes`` is 0."""
 
     @abstractmethod
     async def expect_end(self) -> None:
@@ -213,6 +222,9 @@ class _FileFrames(Frames):
         where = self.where
         front = await self._read(form.FRAME_BYTES)
         kind, size = form.parse_frame(front, where=where)
+        is_large = kind == form.OBJECT and large_objects.is_large(size)
+        self.left_bytes = max(0, size - form.LONGEST_NAME_BYTES) if is_large else 0
+        size -= self.left_bytes
         payload = await self._read(size)
         if len(payload) != size:
             raise Corrupt(f"{where}: the export file ends too early", where=where)
@@ -221,6 +233,15 @@ class _FileFrames(Frames):
             self.checksum.update(payload)
         self._count(len(front) + size)
         return kind, memoryview(payload), where
+
+    async def next_part(self) -> Buffer:
+        part = await self._read(min(self.left_bytes, large_objects.PART_BYTES))
+        if not part:
+            raise Corrupt(f"{self.where}: the export file ends too early", where=self.where)
+        self.left_bytes -= len(part)
+        self.checksum.update(part)
+        self._count(len(part))
+        return part
 
     async def expect_end(self) -> None:
         if await self._read(1):
@@ -289,6 +310,8 @@ class _Plan:
                 last = records.decode_register(payload, where=where)
             else:
                 self._take(kind, payload, where)
+            while frames.left_bytes:
+                await frames.next_part()
         tail = form.parse_tail(payload, frames.checksum.bytes, where=where)
         await frames.expect_end()
         self._check_end(tail, last, where)
@@ -477,12 +500,17 @@ class _Writing:
                 await in_waves(self._write_object, wave, OBJECTS_AT_ONCE)
                 wave = []
             if kind == form.TAIL:
+                # This pass may have read other bytes than the first.
+                form.parse_tail(payload, self._frames.checksum.bytes, where=where)
                 await self._wait_until_listed(written)
                 return
             if kind == form.OBJECT:
                 name, data = form.unpack_named(payload, where=where)
                 key = keys.caller_object(log_id, name)
-                wave.append((key, data))
+                if self._frames.left_bytes:
+                    await self._objects.write_stream(key, self._large_object(data))
+                else:
+                    wave.append((key, data))
                 written.add(key)
             elif kind == form.CURSOR:
                 name, data = form.unpack_named(payload, where=where)
@@ -491,6 +519,11 @@ class _Writing:
                 if holders_of(name, cursor) is None:
                     cursor = replace(cursor, position=min(cursor.position, self._manifest.next_seq))
                     await cursors.change(log_id, name, partial(_always, cursor))
+
+    async def _large_object(self, first: Buffer) -> AsyncIterator[Buffer]:
+        yield first
+        while self._frames.left_bytes:
+            yield await self._frames.next_part()
 
     async def _write_object(self, keyed: tuple[str, Buffer]) -> None:
         key, data = keyed

@@ -2,7 +2,7 @@
 
     woodpecker-backups.json    marker record, kind ``backupplace``
     catalog/<version>          record ``backupcatalog``; the highest version is the current one
-    data/<backup>/<number>     chunk: a recipe, an index, or up to 8 MiB of a log's data
+    data/<backup>/<number>     chunk: a recipe, an index, a large object, or up to 32 MiB of a log
 
 A backup's name is ``<date>-<time>-<number>``, in UTC. Versions have 12 digits, and the numbers of
 chunks 8. No object is ever changed. A reference to a chunk is ``[backup, number, size, digest]``.
@@ -14,6 +14,7 @@ the frames of the log's export (``codec/export_file.py``), with these difference
 - The BLCK frames of a segment are left out. Its SEGM frame refers to chunks that hold them, cut at
   any byte.
 - The payload of an OBJC frame is the object's name. The frame refers to chunks with its data.
+  An object above 64 MiB is a single chunk, which keeps the recipe of a large log short.
 - The checksum in TAIL covers only the payloads in the recipe.
 """
 
@@ -36,6 +37,8 @@ DAMAGED = "damaged/"
 CHUNK_BYTES = 8 << 20
 MAX_BYTES = 1 << 30
 MARK_BYTES = 1 << 20
+# Beyond this much of a log, chunks and marks are coarser, so that the recipe of 100 TB still fits.
+LONG_LOG_BYTES, LONG_CHUNK_BYTES = 256 << 30, 32 << 20
 # Older versions would drop what a backup lacks and which history it has, and then prune wrongly.
 VERDICT_FORMAT = 2
 
@@ -52,7 +55,7 @@ class Version:
     is_copy: bool
 
 
-class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
+class Frame(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A frame in a recipe.
 
     Attributes:

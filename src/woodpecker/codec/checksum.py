@@ -21,6 +21,12 @@ class Checksum:
         self._hash.update(data)
         self.size_bytes += memoryview(data).nbytes
 
+    def copy(self) -> Checksum:
+        """Return a checksum that continues from here independently."""
+        other = Checksum()
+        other._hash, other.size_bytes = self._hash.copy(), self.size_bytes
+        return other
+
     @property
     def hex(self) -> str:
         """The checksum so far: equals ``records.digest_of`` of all parts joined."""

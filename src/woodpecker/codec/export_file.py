@@ -40,7 +40,8 @@ HEAD, REGISTER, SEGMENT, BLOCK = b"HEAD", b"REGI", b"SEGM", b"BLCK"
 OBJECT, CURSOR, LAST, TAIL = b"OBJC", b"CURS", b"LAST", b"TAIL"
 FRAME_BYTES = 12
 DIGEST_BYTES = 16
-MAX_OBJECT_BYTES = 1 << 30
+MAX_OBJECT_BYTES = 1 << 37
+LONGEST_NAME_BYTES = 2 + 0xFFFF  # with its length
 
 _FRAME = struct.Struct("<4sQ")
 _NAME = struct.Struct("<H")

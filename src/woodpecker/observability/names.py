@@ -306,6 +306,12 @@ class Gauge(Name):
         ("pchannel", "mode"),
         "consumers, at the tail or in its buffer (tail) or reading the log (catchup)",
     )
+    STREAM_INDEX_CACHE_BYTES = (
+        "stream_index_cache_bytes",
+        "bytes",
+        (),
+        "the part of stream_buffer_bytes that holds the indexes of large slices",
+    )
     STREAM_BUFFER_BYTES = (
         "stream_buffer_bytes",
         "bytes",

@@ -25,7 +25,7 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment as Service
-from woodpecker.streaming.codec.records import TOPIC_DEFAULTS, VCHANNELS
+from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS, VCHANNELS
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.backup import extracting as rules
 from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
@@ -34,7 +34,7 @@ from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.channels import default_retention
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
-from woodpecker.streaming.core.features import PARTIAL_RESTORES
+from woodpecker.streaming.core.features import JOINS, PARTIAL_RESTORES
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
@@ -319,12 +319,20 @@ class ChannelRestore:
         )
         for index, one in enumerate(self._partitions):
             by_log[self._backup.holder(one)][one.vcid] = first + index
+        features = (await self._records.load(FEATURES)).record
+        # Members below this level would load a large slice whole [C578].
+        has_joins = features is not None and features.level >= JOINS
         for pchannel, new in by_log.items():
             source = await self._backup.fold(pchannel)
-            async with aclosing(self._backup.slices(pchannel, list(new))) as slices:
-                async for old, one_slice, data in slices:
-                    await writer.add_slice(new[old], one_slice, data)
             sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}
+            async with aclosing(self._backup.slices(pchannel, list(new))) as slices:
+                async for old, reader, data in slices:
+                    if data is not None:
+                        await writer.add_slice(new[old], reader.of, data)
+                    elif has_joins:
+                        await writer.add_large(new[old], reader)
+                    else:
+                        await writer.add_divided(new[old], reader, sizes[old])
             rest = await self._backup.rest(pchannel, list(new), decided)
             async with aclosing(rest.entries()) as entries:
                 async for old, entry in entries:

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from functools import partial
 
-from woodpecker.client.export_output import Checks
-from woodpecker.codec.block import Buffer
+from woodpecker.client.large_objects import LARGE_BYTES, Check, Checks
 from woodpecker.streaming.codec.forks import decode_fork
-from woodpecker.streaming.codec.slices import check_slice
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import log_of
+from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_slice, kept_in
 from woodpecker.streaming.node.upkeep import forks
 
 
@@ -24,26 +23,30 @@ class ObjectChecks:
     """
 
     def __init__(self) -> None:
-        self._slices = defaultdict[tuple[str, str], dict[int, tuple[str, Slice]]](dict)
+        # By pchannel and by the name of the object. A later fold's row replaces an earlier one's.
+        self._slices = defaultdict[str, dict[str, list[tuple[str, Kept, Slice]]]](dict)
 
     def add(self, pchannel: str, fold: Fold) -> None:
         """Note the slices that a log lists."""
         for vcid, archive in fold.archives.items():
+            if not archive.slices:
+                continue
+            channel, kept = fold.vchannels[vcid].name, kept_in(fold, vcid)
             for one in archive.slices:
                 stored = fold.archive_objects[one.token]
-                key = stored.stored_in or pchannel, name_of(stored)
-                self._slices[key][one.at] = fold.vchannels[vcid].name, one
+                objects = self._slices[stored.stored_in or pchannel]
+                objects.setdefault(name_of(stored), []).append((channel, kept, one))
 
     def of(self, pchannel: str, name: str) -> Checks:
         """Return the checks for an object of a pchannel's log."""
         where = f"log {log_of(pchannel)!r} object {name}"
         if name.startswith(forks.PREFIX):
-            return {0: partial(decode_fork, where=where)}
+            return {0: partial(_checking_fork, where)}
         return {
-            at: partial(_check, one, f"channel {channel!r} is damaged in {where}")
-            for at, (channel, one) in self._slices.get((pchannel, name), {}).items()
+            one.at: partial(checking_slice, one, kept, f"channel {channel!r} is damaged in {where}")
+            for channel, kept, one in self._slices[pchannel].get(name, ())
         }
 
 
-def _check(one: Slice, where: str, data: Buffer) -> None:
-    check_slice(memoryview(data)[one.at : one.at + one.size_bytes], one, where=where)
+def _checking_fork(where: str) -> Check:
+    decode_fork((yield LARGE_BYTES), where=where)

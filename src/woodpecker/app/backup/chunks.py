@@ -8,7 +8,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from typing import Self
 
 from woodpecker.app.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, BackupRepository
-from woodpecker.client.export_output import Advance, Earlier, Output
+from woodpecker.client import large_objects
+from woodpecker.client.export_output import Advance, Earlier, Output, Parts
 from woodpecker.client.import_file import Frames
 from woodpecker.codec import backup_place, records
 from woodpecker.codec import export_file as form
@@ -17,7 +18,7 @@ from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.header import parse_header
 from woodpecker.core.backup_catalog import Chunk
 from woodpecker.core.manifest import Segment
-from woodpecker.errors import Corrupt, OutcomeUnknown, Unavailable
+from woodpecker.errors import Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.prefetch import closing
@@ -56,6 +57,40 @@ class Uploads:
         # Lets the request begin, because the caller may not wait for anything for a while.
         await self._place.runtime.sleep_ms(0)
         return chunk
+
+    async def add_large(self, parts: Parts) -> Chunk:
+        """Write a large object as one chunk. Raises: UploadFailed; the errors of ``parts``."""
+        chunk = Chunk(self._backup, self._count, 0, "")
+        self._count += 1
+        of_source: list[WoodpeckerError] = []
+
+        async def summed(checksum: Checksum) -> AsyncIterator[Buffer]:
+            try:
+                async with closing(parts()) as loaded:
+                    async for part in loaded:
+                        checksum.update(part)
+                        yield part
+            except WoodpeckerError as error:
+                of_source.append(error)
+                raise
+
+        async def write() -> Chunk:
+            of_source.clear()
+            async with closing(summed(checksum := Checksum())) as data:
+                await self._place.objects.write_stream(backup_place.chunk_key(chunk), data)
+            self.sent_bytes += checksum.size_bytes
+            return chunk._replace(size=checksum.size_bytes, digest=checksum.hex)
+
+        # The other uploads would add their memory to that of this one.
+        await self.drain()
+        try:
+            return await with_retries(
+                self._place.runtime, write, OutcomeUnknown, Unavailable, tries=UPLOAD_TRIES
+            )
+        except WoodpeckerError as error:
+            if of_source:
+                raise
+            raise UploadFailed from error
 
     async def drain(self) -> None:
         """Wait until all chunks are stored. Raises: UploadFailed."""
@@ -141,7 +176,7 @@ class ChunkOutput(Output):
     async def frame(self, kind: bytes, payload: Buffer) -> None:
         if kind == form.BLOCK:
             marked = self._marks[-1][1] if self._marks else 0
-            if self._segment_bytes - marked >= backup_place.MARK_BYTES:
+            if self._segment_bytes - marked >= self._coarsened(backup_place.MARK_BYTES):
                 self._marks.append((parse_header(payload).base_seq, self._segment_bytes))
             self._segment_bytes += form.FRAME_BYTES + len(payload)
             await self._write(form.frame(kind, len(payload)))
@@ -152,8 +187,6 @@ class ChunkOutput(Output):
             self._append(Frame(kind.decode(), bytes(payload), chunks, marks=marks))
 
     async def add_object(self, name: str, info: ObjectInfo, data: Buffer) -> None:
-        # This raises if the object is too large for an import.
-        form.frame(form.OBJECT, len(form.pack_named(name, b"")) + len(data))
         self.digests[name] = digest = records.digest_of(data)
         known = self._objects.get(name.encode())
         if known is not None and known.digest == digest:
@@ -163,6 +196,22 @@ class ChunkOutput(Output):
             await self._write(data)
             chunks = await self._take_chunks()
         self._append(Frame(form.OBJECT.decode(), name.encode(), chunks, info.etag, digest))
+
+    async def add_large_object(self, name: str, info: ObjectInfo, parts: Parts) -> None:
+        known = self._objects.get(name.encode())
+        if known is not None and known.digest == await large_objects.digest_of_parts(parts()):
+            chunks, digest = known.chunks, known.digest
+        else:
+            chunks = (await self._uploads.add_large(parts),)
+            digest = chunks[0].digest
+        self.digests[name] = digest
+        self._count(info.size)
+        self._append(Frame(form.OBJECT.decode(), name.encode(), chunks, info.etag, digest))
+
+    def continue_after(self, attempt: ChunkOutput) -> None:
+        """Reuse the objects of an attempt that the log has overtaken, so that this one is short."""
+        self._objects |= attempt._objects
+        self._objects |= {one.payload: one for one in _of_kind(attempt._frames, form.OBJECT)}
 
     def reuse_blocks(self, segment_id: int) -> None:
         frame = self._blocks[segment_id]
@@ -187,13 +236,16 @@ class ChunkOutput(Output):
         return True
 
     async def finish(self) -> None:
-        frames = [
-            one.changed(checked=self.checked[one.payload.decode()])
-            if one.kind == form.OBJECT.decode()
-            else one
-            for one in self._frames
-        ]
+        frames = self._frames
+        for number, one in enumerate(frames):
+            is_object = one.kind == form.OBJECT.decode()
+            if is_object and (checked := self.checked[one.payload.decode()]) != one.checked:
+                frames[number] = one.changed(checked=checked)
         self._finished(await self._uploads.add(backup_place.encode_recipe(frames)))
+
+    def _coarsened(self, usual_bytes: int) -> int:
+        is_long = self.size_bytes > backup_place.LONG_LOG_BYTES
+        return backup_place.LONG_CHUNK_BYTES if is_long else usual_bytes
 
     def _append(self, frame: Frame) -> None:
         self._frames.append(frame)
@@ -203,7 +255,7 @@ class ChunkOutput(Output):
     async def _write(self, data: Buffer) -> None:
         rest = memoryview(data)
         while rest:
-            room = backup_place.CHUNK_BYTES - self._pending_bytes
+            room = self._coarsened(backup_place.CHUNK_BYTES) - self._pending_bytes
             part, rest = rest[:room], rest[room:]
             self._pending.append(part)
             self._pending_bytes += len(part)
@@ -237,7 +289,7 @@ class ChunkFrames(Frames):
 
     async def start(self) -> None:
         await self.aclose()
-        self.offset, self.checksum = 0, Checksum()
+        self.offset, self.left_bytes, self.checksum = 0, 0, Checksum()
         self._frames = self._walk(await self._place.recipe(self._recipe))
 
     async def next(self) -> tuple[bytes, memoryview, str]:
@@ -246,6 +298,9 @@ class ChunkFrames(Frames):
         if (found := await anext(self._frames, None)) is None:
             raise Corrupt(f"{where}: the recipe ends too early", where=where)
         return found[0], memoryview(found[1]), where
+
+    async def next_part(self) -> Buffer:
+        return (await self.next())[1]
 
     async def expect_end(self) -> None:
         assert self._frames is not None
@@ -272,14 +327,18 @@ class ChunkFrames(Frames):
                     yield form.BLOCK, block
                 if kind != form.TAIL:
                     self.checksum.update(frame.payload)
-                self._count(len(frame.payload) + left)
-                if kind == form.OBJECT:
-                    yield (
-                        kind,
-                        await stream.read(left, form.pack_named(frame.payload.decode(), b"")),
-                    )
-                else:
+                self._count(len(frame.payload))
+                if kind != form.OBJECT:
                     yield kind, frame.payload
+                    continue
+                name, self.left_bytes = form.pack_named(frame.payload.decode(), b""), left
+                step = large_objects.PART_BYTES if large_objects.is_large(left) else left
+                while name or self.left_bytes:
+                    size = min(step, self.left_bytes)
+                    self.left_bytes -= size
+                    self._count(size)
+                    yield kind, await stream.read(size, name)
+                    name = b""
 
 
 class ByteStream:

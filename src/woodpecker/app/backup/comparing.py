@@ -11,13 +11,14 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from woodpecker.app.backup.new_log import stored_digest
 from woodpecker.app.backup.stored_logs import StoredLog
 from woodpecker.client.client import Client
 from woodpecker.client.cursor import ordinary_cursors
 from woodpecker.client.environment import Environment
+from woodpecker.client.large_objects import digest_of_parts, in_parts
 from woodpecker.client.log import Log
 from woodpecker.codec.holds import holders_of as holders_in
-from woodpecker.codec.records import digest_of
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.backup.expiry import AgeLimits
@@ -87,13 +88,14 @@ async def log_difference(
     }:
         changes.note("cursors")
     log = Log(env, found.name, found.log_id)
-    objects = {one.name for one in await log.objects.list()}
-    if missing := copy.objects.keys() - objects:
+    objects = {one.name: one for one in await log.objects.list()}
+    if missing := copy.objects.keys() - objects.keys():
         return f"lacks the backup's object {min(missing)!r}"
-    if objects - copy.objects.keys():
+    if objects.keys() - copy.objects.keys():
         changes.note("added objects")
-    for name in copy.objects:
-        if digest_of(await log.objects.get(name)) != digest_of(await copy.read_object(name)):
+    for name, extent in copy.objects.items():
+        digest = await digest_of_parts(in_parts(env.runtime, extent.read, extent.size_bytes))
+        if await stored_digest(env.runtime, log, objects[name]) != digest:
             return f"its object {name!r} differs from the backup's"
     try:
         await log.verify()

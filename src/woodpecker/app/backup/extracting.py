@@ -5,19 +5,22 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Container, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Container, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 
 from woodpecker.app.backup.records import all_of, layout_of, one_of
 from woodpecker.app.backup.sources import Source
 from woodpecker.app.backup.stored_logs import StoredLog
+from woodpecker.client.large_objects import Checker, ReadRange, in_parts
+from woodpecker.codec.block import Buffer
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.cursors import decode_cursor
-from woodpecker.streaming.codec.slices import Entry, check_slice
+from woodpecker.streaming.codec.slices import Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import read_low
@@ -28,12 +31,65 @@ from woodpecker.streaming.core.offsets import BackwardCount, delivered
 from woodpecker.streaming.core.records import Counters, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import ancestry, holders_of, log_of
 from woodpecker.streaming.core.subscriptions.records import SetSubscription, record_of
+from woodpecker.streaming.node.archive.checked_blocks import (
+    DamagedOffsets,
+    Kept,
+    checking_slice,
+    kept_in,
+    read_blocks,
+)
 from woodpecker.streaming.node.archive.copying import entry_of, transaction_entry
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 
 SLICES_AT_ONCE, SLICES_AHEAD_BYTES = 16, 64 << 20
+# A slice that was built in memory ends a little beyond 16 MiB.
+LARGE_SLICE_BYTES = 17 << 20
 MOST_LISTED = 20
+
+
+@dataclass(frozen=True, slots=True)
+class SliceReader:
+    """Reads a slice in a backup. ``read`` counts from its first byte. Methods can raise Corrupt."""
+
+    of: Slice
+    kept: Kept
+    read: ReadRange
+    where: str
+
+    async def whole(self) -> Buffer:
+        """Return its verified bytes."""
+        return _checked(self._checker(), await self.read(0, self.of.size_bytes))
+
+    async def parts(self, runtime: Runtime) -> AsyncIterator[Buffer]:
+        """Yield its bytes, which are verified before the last part. Close the iterator."""
+        checker = self._checker()
+        async with closing(in_parts(runtime, self.read, self.of.size_bytes)) as parts:
+            async for part in parts:
+                yield _checked(checker, part)
+
+    async def entries(self) -> AsyncIterator[tuple[list[Entry], int]]:
+        """Yield the entries and the compression of each block that the channel needs."""
+        damaged, first = DamagedOffsets(self.where), self.of.first_offset
+        async for block, data in read_blocks(self.read, self.of, self.where):
+            if self.kept.needs(block):
+                try:
+                    yield decode_block(data, block), block.compression
+                except Corrupt:
+                    damaged.add(first, block.end_offset)
+            first = block.end_offset
+        damaged.check()
+
+    def _checker(self) -> Checker:
+        check = partial(checking_slice, self.of, self.kept, self.where)
+        return Checker({0: check}, self.of.size_bytes)
+
+
+def _checked(checker: Checker, part: Buffer) -> Buffer:
+    checker.take(part)
+    if checker.damage:
+        raise checker.damage[0]
+    return part
 
 
 def active_channels(source: Source) -> dict[str, VchannelRecord]:
@@ -102,16 +158,24 @@ class BackedUpService:
 
     async def slices(
         self, pchannel: str, vcids: Sequence[int]
-    ) -> AsyncGenerator[tuple[int, Slice, memoryview]]:
-        """Yield the slices of partitions of one log, with their verified bytes. Raises: Corrupt."""
+    ) -> AsyncGenerator[tuple[int, SliceReader, Buffer | None]]:
+        """Yield the slices of partitions of one log, with the verified bytes of the small ones.
+
+        Raises: Corrupt.
+        """
         fold = await self.fold(pchannel)
 
-        async def load(vcid: int, one: Slice) -> tuple[int, Slice, memoryview]:
+        async def load(vcid: int, one: Slice) -> tuple[int, SliceReader, Buffer | None]:
             stored = fold.archive_objects[one.token]
             log, name = await self._log(stored.stored_in or pchannel), name_of(stored)
-            data = memoryview(await log.read_object(name, one.at, one.size_bytes))
-            check_slice(data, one, where=f"the copy of log {log.name!r}, object {name}")
-            return vcid, one, data
+
+            async def read(start: int, length: int) -> Buffer:
+                return await log.read_object(name, one.at + start, length)
+
+            where = f"the copy of log {log.name!r}, object {name}"
+            reader = SliceReader(one, kept_in(fold, vcid), read, where)
+            is_large = one.size_bytes > LARGE_SLICE_BYTES
+            return vcid, reader, None if is_large else await reader.whole()
 
         loads = (
             PrefetchLoad(size_bytes=one.size_bytes, start=partial(load, vcid, one))

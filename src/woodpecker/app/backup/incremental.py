@@ -216,6 +216,8 @@ class _Copies:
             except UNREADABLE as error:
                 _log.warning("%s, so log %s is copied in full", error, name)
 
+        attempts: list[ChunkOutput] = []
+
         def make() -> ChunkOutput:
             def finished(recipe: Chunk) -> None:
                 self.recipes[name] = recipe
@@ -224,6 +226,9 @@ class _Copies:
             output = ChunkOutput(
                 self._uploads, base, self._is_stored, finished, self._advance, is_full=self._is_full
             )
+            if attempts:
+                output.continue_after(attempts.pop())
+            attempts.append(output)
             return output
 
         return make

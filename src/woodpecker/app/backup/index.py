@@ -24,13 +24,13 @@ from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step
 from woodpecker.streaming.codec import records as codec
-from woodpecker.streaming.core.features import AUTOSCALING, PARTIAL_RESTORES, SPLITS
+from woodpecker.streaming.core.features import AUTOSCALING, JOINS, PARTIAL_RESTORES, SPLITS
 from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
 )
 
-FORMAT = 5
+FORMAT = 6
 INDEX, LOGS = "backup.json", "logs"
 
 Told = Callable[[str, ExportReport], None]
@@ -109,8 +109,10 @@ def _format_of(backup: Backup) -> int:
     """Make older versions, which do not check the level, refuse before they import any log."""
     features = one_of(backup.records, codec.FEATURES)
     level = 1 if features is None else features.level
-    if level >= AUTOSCALING:
+    if level >= JOINS:
         return FORMAT
+    if level >= AUTOSCALING:
+        return 5
     if backup.lacks or level >= PARTIAL_RESTORES:
         return 4
     return 1 if level < SPLITS else 2 if level == SPLITS else 3

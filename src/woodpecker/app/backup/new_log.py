@@ -12,16 +12,29 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
+from woodpecker.app.backup.extracting import SliceReader
 from woodpecker.client.continuation import create_continuation
 from woodpecker.client.environment import Environment
 from woodpecker.client.holds import PATIENCE_S
+from woodpecker.client.large_objects import digest_of_parts, in_parts
 from woodpecker.client.log import Log
-from woodpecker.client.objects import check_headroom
+from woodpecker.client.objects import LogObject, check_headroom
 from woodpecker.codec.block import Buffer
+from woodpecker.codec.checksum import Checksum
+from woodpecker.codec.compression import NONE
 from woodpecker.codec.records import digest_of
 from woodpecker.core.ids import Kind
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.errors import (
+    Corrupt,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.segments.prefetch import closing
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive.records import ArchiveObject, Slice
@@ -37,6 +50,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 SETTINGS = StreamSettings()
 FIRST_LOG_TRIES = 12
+UPLOAD_TRIES = 4
 
 
 @asynccontextmanager
@@ -95,6 +109,15 @@ async def _abandon(
     return stored.record
 
 
+async def stored_digest(runtime: Runtime, log: Log, one: LogObject) -> str:
+    """Read an object of a log part by part, and return its digest."""
+
+    async def read(start: int, length: int) -> Buffer:
+        return await log.objects.read(one.name, start=start, length=length, storage=one.storage)
+
+    return await digest_of_parts(in_parts(runtime, read, one.size))
+
+
 class ArchiveWriter:
     """Packs slices into the objects of a new log. Each partition's must come in their order.
 
@@ -119,11 +142,47 @@ class ArchiveWriter:
         if self._object.size_bytes >= SETTINGS.archive_object_bytes:
             await self.flush()
 
-    async def add_entry(self, vcid: int, entry: Entry, slice_bytes: int) -> None:
+    async def add_large(self, vcid: int, reader: SliceReader) -> None:
+        """Copy a slice unchanged into an object of its own, and read it back [C52]."""
+        objects, size_bytes = self._log.objects, reader.of.size_bytes
+        storage = await objects.current_storage()
+        await check_headroom(objects, storage, size_bytes)
+        moved = self._new_object().add_copy(vcid, reader.of, b"")
+        stored = ArchiveObject(moved.token, self._tick, storage, size_bytes)
+
+        async def summed(checksum: Checksum) -> AsyncIterator[Buffer]:
+            async with closing(reader.parts(self._runtime)) as parts:
+                async for part in parts:
+                    checksum.update(part)
+                    yield part
+
+        async def write() -> str:
+            async with closing(summed(checksum := Checksum())) as parts:
+                await objects.put_stream(name_of(stored), parts, storage=storage)
+            return checksum.hex
+
+        digest = await with_retries(
+            self._runtime, write, OutcomeUnknown, Unavailable, tries=UPLOAD_TRIES
+        )
+        await self._read_back(stored, digest)
+        self.slices[vcid].append(moved)
+
+    async def add_divided(self, vcid: int, reader: SliceReader, slice_bytes: int) -> None:
+        """Add the messages of a large slice as slices of this size."""
+        async with closing(reader.entries()) as blocks:
+            async for entries, compression in blocks:
+                for entry in entries:
+                    await self.add_entry(vcid, entry, slice_bytes, compression)
+        if vcid in self._writers:
+            self._finish(vcid)
+
+    async def add_entry(
+        self, vcid: int, entry: Entry, slice_bytes: int, compression: int = NONE
+    ) -> None:
         """Add an entry to a new slice, which is finished at this size."""
         if vcid not in self._writers:
             self._writers[vcid] = SliceWriter(
-                vcid, SETTINGS.archive_block_bytes, has_end_index=True
+                vcid, SETTINGS.archive_block_bytes, compression, has_end_index=True
             )
         writer = self._writers[vcid]
         before = writer.size_bytes
@@ -146,10 +205,14 @@ class ArchiveWriter:
         await check_headroom(objects, storage, len(data))
         stored = ArchiveObject(new.token, self._tick, storage, len(data))
         await objects.put(name_of(stored), data, storage=storage)
-        if digest_of(await objects.get(name_of(stored))) != digest_of(data):
+        await self._read_back(stored, digest_of(data))
+
+    async def _read_back(self, stored: ArchiveObject, digest: str) -> None:
+        written = LogObject(name=name_of(stored), size=stored.size_bytes, storage=stored.storage)
+        if await stored_digest(self._runtime, self._log, written) != digest:
             where = f"log {self._log.name!r} object {name_of(stored)}"
             raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
-        self.objects[new.token] = stored
+        self.objects[stored.token] = stored
 
     def _finish(self, vcid: int) -> None:
         writer = self._writers.pop(vcid)

@@ -13,10 +13,13 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import groupby
 
 from woodpecker.app.backup.index import Index, is_index, parse_index
 from woodpecker.app.backup.succession import continues_all
+from woodpecker.client.large_objects import in_parts, is_large
 from woodpecker.codec import backup_place as form
+from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.records import digest_of
 from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
@@ -33,13 +36,14 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_pool
-from woodpecker.segments.prefetch import PrefetchLoad, in_order
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import Buffer, ObjectStore
 from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.local_files import is_disk_full
 
 CHUNKS_AT_ONCE, CHUNKS_AHEAD_BYTES = 16, 64 << 20
 CHANGE_TRIES = 24
+FRONT_BYTES = 64  # enough to tell an index from other chunks
 PROBES = "probe/"
 # An object can also be unreadable because of its permissions, or of a bad sector.
 UNREADABLE = (Corrupt, InvalidRequest, Unavailable)
@@ -180,9 +184,9 @@ class BackupRepository:
         """Describe a backup by its index, which is its last chunk. Return None if it has none."""
         chunk = Chunk(name, max(sizes[name]), 0, "")
         try:
-            data = bytes(await self._get(form.chunk_key(chunk)))
-            if not is_index(data):
+            if not is_index(bytes(await self._get(form.chunk_key(chunk), 0, FRONT_BYTES))):
                 return None
+            data = bytes(await self._get(form.chunk_key(chunk)))
             index = parse_index(data, self.where(chunk))
         except Corrupt:
             return None
@@ -345,10 +349,39 @@ class BackupRepository:
             raise Corrupt(f"{where} is damaged: it is too short", where=where)
         return data
 
-    def read_ahead(self, chunks: Iterable[Chunk]) -> AsyncIterator[Buffer]:
-        """Yield the data of chunks in order, as ``read`` does. The caller closes the iterator."""
+    async def check(self, chunk: Chunk) -> None:
+        """Verify a chunk of any size. Raises: as ``read``."""
+        if not is_large(chunk.size):
+            await self.read(chunk)
+            return
+        async with closing(self._read_large([chunk])) as parts:
+            async for _ in parts:
+                pass
+
+    async def read_ahead(self, chunks: Iterable[Chunk]) -> AsyncIterator[Buffer]:
+        """Yield the data of chunks in order. The caller closes the iterator.
+
+        A large chunk comes in parts, and is verified before its last one. Raises: as ``read``.
+        """
+        for are_large, run in groupby(chunks, lambda one: is_large(one.size)):
+            read = self._read_large if are_large else self._read_small
+            async with closing(read(list(run))) as parts:
+                async for part in parts:
+                    yield part
+
+    def _read_small(self, chunks: Iterable[Chunk]) -> AsyncIterator[Buffer]:
         loads = (PrefetchLoad(size_bytes=c.size, start=partial(self.read, c)) for c in chunks)
         return in_order(self.runtime, loads, max_loads=CHUNKS_AT_ONCE, max_bytes=CHUNKS_AHEAD_BYTES)
+
+    async def _read_large(self, chunks: Iterable[Chunk]) -> AsyncIterator[Buffer]:
+        for chunk in chunks:
+            checksum, where, read = Checksum(), self.where(chunk), partial(self.read_part, chunk)
+            async with closing(in_parts(self.runtime, read, chunk.size)) as parts:
+                async for part in parts:
+                    checksum.update(part)
+                    if checksum.size_bytes == chunk.size and checksum.hex != chunk.digest:
+                        raise Corrupt(f"{where} is damaged: it fails its checksum", where=where)
+                    yield part
 
     async def index(self, backup: Finished) -> Index:
         """Read a backup's index. Raises: Corrupt."""

@@ -27,8 +27,6 @@ from woodpecker.host.local_paths import local_path
 from woodpecker.runtime.file_pool import begin_step, run_on_path
 from woodpecker.runtime.runtime import Runtime
 
-LONGEST_NAME_BYTES = 2 + 0xFFFF
-
 T = TypeVar("T")
 
 
@@ -131,7 +129,7 @@ def _scan(path: Path, log: StoredLog, file: BinaryIO) -> None:
             at = end
             continue
         if kind == form.OBJECT:
-            front = file.read(min(size, LONGEST_NAME_BYTES))
+            front = file.read(min(size, form.LONGEST_NAME_BYTES))
             name, rest = form.unpack_named(front, where=where)
             data_bytes = size - len(front) + len(rest)
             log.objects[name] = _in_path(path, end - data_bytes, data_bytes)

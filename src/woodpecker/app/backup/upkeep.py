@@ -13,10 +13,11 @@ from woodpecker.app.backup.place import (
     PROBES,
     UNREADABLE,
     BackupRepository,
+    Needs,
 )
 from woodpecker.codec import backup_place as form
 from woodpecker.core import backup_catalog as rules
-from woodpecker.core.backup_catalog import Catalog, Chunk
+from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
@@ -129,7 +130,7 @@ async def _read_all(
 
     async def check(chunk: Chunk) -> int:
         try:
-            await place.read(chunk)
+            await place.check(chunk)
         except UNREADABLE as error:
             errors[chunk] = error
             if not isinstance(error, Corrupt):
@@ -206,7 +207,12 @@ async def _replaced(
     damaged = await place.damaged(catalog.finished)
     if not rules.beyond(catalog, keep, damaged):
         return [], []
-    needs = {one: await place.needs_of(one) for one in catalog.finished}
+    needs, shared = dict[Finished, Needs](), dict[Chunk, Chunk]()
+    for backup in catalog.finished:
+        # Backups have most chunks in common, and a large log has hundreds of thousands.
+        found = await place.needs_of(backup)
+        chunks = {shared.setdefault(one, one) for one in found.chunks}
+        needs[backup] = Needs(chunks=chunks, errors=found.errors)
     errors = {chunk: error for one in needs.values() for chunk, error in one.errors.items()}
     read: set[Chunk] = set()
     while True:

@@ -184,7 +184,13 @@ class BatchFetcher:
     ) -> bool:
         """Add what the reader finds next, and return whether the response can take more."""
         leader = self._leader
-        batches = await reader.read(found.max_bytes - found.size_bytes, waits=waits)
+        try:
+            batches = await reader.read(found.max_bytes - found.size_bytes, waits=waits)
+        except Corrupt:
+            # What precedes the damage is delivered, and the next Fetch gets the error [C576].
+            if found.batches:
+                return False
+            raise
         # What was removed meanwhile is no gap, and the next Fetch is refused for it [C32].
         if found.next < (await exact_start(leader, self._view.vcid, found.next)).offset:
             return False

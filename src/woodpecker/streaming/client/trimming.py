@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.errors import Fenced, NotFound, OutOfRange
+from woodpecker.errors import Corrupt, Fenced, NotFound, OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
@@ -27,7 +27,7 @@ class ChannelTrim:
         messages: The number of removed messages. It includes messages that were past retention, but
             were still kept for a subscription.
         bytes: The size of their payloads.
-        is_exact: False if counting ran out of time, so that more may have been removed.
+        is_exact: False if counting ran out of time or met damage, so more may have been removed.
         held_by: The subscription that limited a trim with ``hold=True``, if any.
         behind: The subscriptions that had not acknowledged all the removed messages. Ordinary ones
             get ``OutOfRange`` until they are reset. Shared ones skip the removed messages.
@@ -70,7 +70,8 @@ async def trim(
     if hold and lagging:
         held_by = min(lagging, key=lagging.__getitem__)
         place, behind, lagging = replace(lagging[held_by], index=0), [], {}
-    gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s)
+    # A trim is the way to give up damaged messages [C576].
+    gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s, ends_at_damage=True)
     # An earlier trim may have left the start inside that batch, or beyond the holding subscription.
     kept = max(place, await standing.first_from(BEGINNING)) if found.index or held_by else place
     if not dry_run:
@@ -118,7 +119,7 @@ async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, place: Pos
     """Whether a message between the two is still to come to it."""
     try:
         return await standing.has_between(cursor, place)
-    except OutOfRange:
+    except (OutOfRange, Corrupt):
         return True
 
 

@@ -232,12 +232,6 @@ def stored_blocks(
         yield block, data[at : at + block.size_bytes]
 
 
-def check_slice(data: memoryview, of: Slice, *, where: str = "slice") -> None:
-    """Raise Corrupt unless ``data`` is exactly the slice that was written."""
-    for block, block_data in stored_blocks(data, of, where=where):
-        check_block(block_data, block, where=where)
-
-
 def check_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> None:
     """Raise Corrupt unless ``data`` is exactly the block that was written."""
     if xxh3_64_intdigest(data) != block.digest:

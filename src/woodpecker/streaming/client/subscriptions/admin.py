@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
@@ -175,6 +175,8 @@ class SubscriptionAdmin:
         where: Where,
         count_for_s: float,
         is_done: Callable[[Message], bool] | None = None,
+        *,
+        ends_at_damage: bool = False,
     ) -> Lag:
         """Count the matching messages from ``start`` to ``end`` that are not done yet."""
         env = self._env
@@ -182,7 +184,7 @@ class SubscriptionAdmin:
         count = size_bytes = 0
         oldest_tick: int | None = None
         is_exact = False
-        with suppress(TimeoutError):
+        with suppress(TimeoutError, *([Corrupt] if ends_at_damage else [])):
             async with asyncio.timeout(None) as limit, self._between(start, end, where) as batches:
                 async for batch in batches:
                     left = [one for one in batch if is_done is None or not is_done(one)]

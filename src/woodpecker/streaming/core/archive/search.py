@@ -55,7 +55,7 @@ class Wanted(Struct, frozen=True, kw_only=True):
 
     def first_in(self, parts: Sequence[Bounded]) -> int:
         """Return the number of the first part that reaches all bounds, or the number of parts."""
-        at = bisect_left(parts, x=True, key=self._is_reached_by)
+        at = bisect_left(parts, x=True, key=self.is_reached_by)
         while at < len(parts) and parts[at].newest_ms < self.time_ms:
             at += 1
         return at
@@ -69,7 +69,8 @@ class Wanted(Struct, frozen=True, kw_only=True):
             and self.time_ms == _ANY_TIME
         )
 
-    def _is_reached_by(self, part: Bounded) -> bool:
+    def is_reached_by(self, part: Bounded) -> bool:
+        """Return whether a part reaches all bounds other than the create time."""
         return (
             part.end_offset > self.offset
             and part.end_seq > self.seq

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, stored_blocks
+from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.checked_blocks import (
+    MOST_NAMED,
+    DamagedOffsets,
+    Kept,
+    kept_in,
+    read_blocks,
+)
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 
@@ -38,30 +46,35 @@ class ArchiveVerifier:
     async def verify(self, vcid: int, into: Verified) -> None:
         """Check one channel, and add what was checked to ``into``.
 
-        Raises: Corrupt, which names the first damage; Unavailable.
+        Raises: Corrupt, which names the damaged offsets [C576]; Unavailable.
         """
         fold = await self.fold()
         # The slices that rounds add from now on are left out, so that this ends.
         offset, end_offset = 0, fold.archives.of(vcid).end_offset
         self._check_list(fold, vcid)
-        while True:
+        damage: list[Corrupt] = []
+        while len(damage) < MOST_NAMED:
             archive = fold.archives.of(vcid)
             number = archive.at_offset(offset)
             if number == len(archive.slices) or archive.slices[number].first_offset >= end_offset:
-                return
+                break
             one = archive.slices[number]
             try:
-                await self._check_slice(fold, one)
+                await self._check_slice(fold, one, kept_in(fold, vcid), offset, into)
             except NotFound as error:
                 # A leader may have merged or dropped the slice since the fold was loaded.
                 fold = await self._load()
-                if fold.archives.of(vcid).find((one.place,)) is not None:
-                    raise Corrupt(f"{self._where(one)}: {error}", where=self._where(one)) from error
-                continue
+                if fold.archives.of(vcid).find((one.place,)) is None:
+                    continue
+                damage.append(self._corrupt(one, str(error)))
+            except Corrupt as error:
+                # The original's traceback would keep the data in memory.
+                damage.append(Corrupt(str(error), where=error.where))
             offset = one.end_offset
-            into.slices += 1
-            into.messages += one.messages
-            into.bytes += one.size_bytes
+        if damage:
+            rest = f"; nothing from offset {offset} on was checked"
+            text = "; ".join(map(str, damage)) + (rest if len(damage) == MOST_NAMED else "")
+            raise Corrupt(text, where=damage[0].where)
 
     async def fold(self) -> Fold:
         """Return the fold by which the archives are checked. Raises: Corrupt, Unavailable."""
@@ -94,24 +107,44 @@ class ArchiveVerifier:
                 )
             offset, seq = one.end_offset, one.end_seq
 
-    async def _check_slice(self, fold: Fold, one: Slice) -> None:
-        stored, where = fold.archive_objects[one.token], self._where(one)
-        data = await self._lineage.objects_of(stored).read(
-            name_of(stored), start=one.at, length=one.size_bytes, storage=stored.storage
-        )
-        first: Entry | None = None
-        end, messages = (0, 0, -1), 0
-        for block, block_data in stored_blocks(memoryview(data), one, where=where):
-            for entry in decode_block(block_data, block, where=where):
+    async def _check_slice(
+        self, fold: Fold, one: Slice, kept: Kept, counted: int, into: Verified
+    ) -> None:
+        """Check a slice. It may have been joined with those below the offset ``counted``."""
+        stored = fold.archive_objects[one.token]
+        objects, name = self._lineage.objects_of(stored), name_of(stored)
+
+        async def read(at: int, length: int) -> Buffer:
+            return await objects.read(
+                name, start=one.at + at, length=length, storage=stored.storage
+            )
+
+        damaged = DamagedOffsets(f"log {self._log.name!r}, archive object {one.token:016x}")
+        begin: tuple[int, int, int] | None = None
+        end, messages, repeated, is_whole = (0, 0, -1), 0, 0, True
+        async for block, data in read_blocks(read, one, self._where(one)):
+            try:
+                entries = decode_block(data, block)
+            except Corrupt:
+                if kept.needs(block):
+                    damaged.add(max(end[0], one.first_offset), block.end_offset)
+                end, is_whole = _end_of(block), False
+                continue
+            for entry in entries:
                 if entry.offset < end[0] or entry.seq < end[1] or entry.tick <= end[2]:
                     raise self._corrupt(one, f"offset {entry.offset} is out of order")
-                first, end, messages = first or entry, _end_of(entry), messages + entry.messages
+                begin, end = begin or (entry.offset, entry.seq, entry.tick), _end_of(entry)
+                messages += entry.messages
+                repeated += entry.messages if entry.offset < counted else 0
             if end != _end_of(block):
                 raise self._corrupt(one, f"its index is wrong at offset {block.end_offset}")
-        begin = None if first is None else (first.offset, first.seq, first.tick)
+        damaged.check()
         listed = (one.first_offset, one.first_seq, one.first_tick), _end_of(one), one.messages
-        if (begin, end, messages) != listed:
+        if is_whole and (begin, end, messages) != listed:
             raise self._corrupt(one, "it does not hold the messages that the log lists for it")
+        into.slices += 1
+        into.messages += messages - repeated
+        into.bytes += one.size_bytes
 
     def _where(self, one: Slice) -> str:
         return (

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.read.indexes import ROW_BYTES, IndexCache, Rows, rows_for
 from woodpecker.streaming.node.read.sharing import LARGE_BYTES, SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
@@ -46,6 +47,7 @@ REQUESTS = 96  # the most requests that one leader's readers have in flight
 # A request outlives an evicted stream, so a small budget allows fewer.
 BUDGET_PER_REQUEST_BYTES, FEWEST_REQUESTS = 8 << 20, 4
 BUDGET_SHARE = 4  # one leader's streams may use a quarter of the node's budget
+INDEX_SHARE = 4  # and its cached indexes a quarter of that
 IDLE_MS = 5_000.0  # a stream that was not used for this long makes room for a new one
 FORGET_MS = 30_000.0  # after this long it is dropped in any case
 MOST_STREAMS = 256  # of one channel
@@ -95,8 +97,7 @@ class _Stream:
     planned_window: int = 0  # what it was when ``ranges`` were chosen
     read_bytes: int = 0
     ranges: list[_Range] = field(default_factory=list)
-    of: Slice | None = None  # the slice that ``index`` belongs to
-    index: Sequence[BlockInfo] = ()
+    rows: Rows | None = None
     block: BlockInfo | None = None  # the block that ``entries`` belong to
     entries: Sequence[Entry] = ()
     decoded_bytes: int = 0
@@ -131,7 +132,7 @@ class Slices:
         on_corrupt: is told of each damaged or missing slice that a reader meets.
 
     Attributes:
-        size_bytes: the memory of all streams, which counts against the node's budget.
+        size_bytes: the memory of all streams and indexes, which counts against the node's budget.
         read_bytes: by vcid, the size of the blocks that were read for its consumers.
     """
 
@@ -156,6 +157,7 @@ class Slices:
         self._streams: dict[_Stream, None] = {}  # least recently used first
         self._by_vcid: dict[int, list[_Stream]] = {}
         self._reading_ahead: set[_Stream] = set()  # these share the memory
+        self._indexes = IndexCache(self._account_indexes)
         self._loads: dict[_Range, _Load] = {}
         self._running: dict[asyncio.Task[Buffer], None] = {}
         self._large_blocks, self._large_payloads = SharedLists[Entry](), SharedLists[bytes]()
@@ -182,17 +184,20 @@ class Slices:
         self._is_closed = True
         for stream in list(self._streams):
             self._drop(stream)
+        self._indexes.shrink_to(0)
         self._budget.closed(self._number)
         await cancel_and_wait(*self._running)
 
     def evict(self, excess_bytes: int) -> int:
-        """Drop the least recently used streams and return the number of bytes freed."""
+        """Drop the least recently used streams, then indexes, and return the number of bytes freed."""
         before = self.size_bytes
         for stream in list(self._streams):
             if before - self.size_bytes >= excess_bytes:
                 break
             if not stream.is_busy:
                 self._drop(stream)
+        excess_bytes -= before - self.size_bytes
+        self._indexes.shrink_to(self._indexes.size_bytes - excess_bytes)
         return before - self.size_bytes
 
     # --- finding the block ---
@@ -249,6 +254,7 @@ class Slices:
                     await self._prove()
                     missing = slices[number], error
                 continue
+            # If only other slices have changed, the next turn finds the block without waiting.
             if block is not None and self._fold.archives.of(stream.vcid).slices is slices:
                 return Block(block.entries, max(offset_before, block.offset_before))
 
@@ -256,21 +262,14 @@ class Slices:
         self, stream: _Stream, slices: Sequence[Slice], number: int, *, waits: bool
     ) -> Block | None:
         """Read the wanted block of a slice. If a search by time finds none, move on and return None."""
-        of, wanted = slices[number], stream.wanted
-        if stream.of != of:
-            # The index shares a request with the first block, if that is the one that is wanted.
-            if wanted.is_at_start_of(of) or of.size_bytes <= CHUNK_BYTES:
-                data = await self._bytes(stream, slices, number, 0, of.index_bytes, waits=waits)
-            else:
-                self._hold(stream, [(of, 0, of.index_bytes)])
-                data = await self._arrived(stream, stream.ranges[0], waits=waits)
-            stream.index = decode_index(data, of, where=self._store.where(of))
-            stream.of = of
-        at = wanted.first_in(stream.index)
-        if at == len(stream.index):
+        of, wanted, rows = slices[number], stream.wanted, stream.rows
+        if rows is None or rows.of != of or not rows.answer(wanted):
+            rows = stream.rows = await self._rows(stream, slices, number, waits=waits)
+        at = wanted.first_in(rows.blocks)
+        if at == len(rows.blocks):
             stream.wanted = structs.replace(wanted, offset=of.end_offset)
             return None
-        info = stream.index[at]
+        info, previous = rows.blocks[at], rows.blocks[at - 1] if at else rows.before
         if info.raw_bytes > USUAL_BLOCK_BYTES and stream.admit and not stream.admit(info.raw_bytes):
             raise _NotYet
         if stream.block is not info:
@@ -281,11 +280,18 @@ class Slices:
                 stream.window = max(stream.window, FIRST_WINDOW)
             decode = partial(self._decode, stream, slices, number, info, waits=waits)
             is_shared = waits and info.raw_bytes >= LARGE_BYTES
-            entries = await (self._large_blocks.get((of, at), decode) if is_shared else decode())
+            try:
+                entries = await (
+                    self._large_blocks.get((of, info.at), decode) if is_shared else decode()
+                )
+            except Corrupt as error:
+                lost = of.first_offset if previous is None else previous.end_offset
+                text = f"{error}, so offsets {lost} to {info.end_offset - 1} cannot be read"
+                raise Corrupt(text, where=error.where) from error
             self._check_open()
             self.read_bytes[stream.vcid] += info.raw_bytes
             stream.read_bytes += info.size_bytes
-            size_bytes = info.raw_bytes
+            size_bytes = info.raw_bytes + ROW_BYTES * len(rows.blocks)
             size_bytes += MESSAGE_OVERHEAD_BYTES * sum(
                 2 + len(one.payloads) + len(one.properties) for one in entries
             )
@@ -296,8 +302,29 @@ class Slices:
         if first == len(stream.entries):
             stream.wanted = structs.replace(wanted, offset=info.end_offset)
             return None
-        before = stream.entries[first - 1] if first else stream.index[at - 1] if at else None
+        before = stream.entries[first - 1] if first else previous
         return Block(stream.entries[first:], 0 if before is None else before.end_offset)
+
+    async def _rows(
+        self, stream: _Stream, slices: Sequence[Slice], number: int, *, waits: bool
+    ) -> Rows:
+        """Return the rows of a slice's index that the stream needs next [C577]."""
+        of = slices[number]
+        data: Buffer | None = self._indexes.get(of)
+        if data is None:
+            # The index shares a request with the first block, if that is the one that is wanted.
+            if stream.wanted.is_at_start_of(of) or of.size_bytes <= CHUNK_BYTES:
+                data = await self._bytes(stream, slices, number, 0, of.index_bytes, waits=waits)
+            else:
+                needed = of, 0, of.index_bytes
+                ahead = stream.ranges if stream.rows and stream.rows.of == of else []
+                self._hold(stream, [needed, *(one for one in ahead if one != needed)])
+                data = await self._arrived(stream, needed, waits=waits)
+        index = decode_index(data, of, where=self._store.where(of))
+        rows = rows_for(stream.wanted, of, index)
+        if len(rows.blocks) < len(index):
+            self._indexes.put(of, bytes(data), self._limit_bytes // INDEX_SHARE)
+        return rows
 
     async def _decode(
         self, stream: _Stream, slices: Sequence[Slice], number: int, info: BlockInfo, *, waits: bool
@@ -507,6 +534,10 @@ class Slices:
             self._budget.grew(by_bytes)
         elif by_bytes:
             self._budget.freed(-by_bytes, is_evicted=False)
+
+    def _account_indexes(self, by_bytes: int) -> None:
+        self._budget.show_indexes(by_bytes)
+        self._account(by_bytes)
 
     def _check_open(self) -> None:
         if self._is_closed:

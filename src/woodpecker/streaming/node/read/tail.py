@@ -60,6 +60,8 @@ class TailBudget:
         self.size_bytes = 0
         self.observer = observer
         self._show_size = binder_of(observer).gauge_of(Gauge.STREAM_BUFFER_BYTES)
+        self._show_indexes = binder_of(observer).gauge_of(Gauge.STREAM_INDEX_CACHE_BYTES)
+        self._index_bytes = 0
         self._holders: dict[int, Holder] = {}
         self._made = self._lent_bytes = 0
         self._fit_at_bytes = 0
@@ -117,6 +119,11 @@ class TailBudget:
         self._show_size(self.size_bytes)
         if is_evicted:
             self.observer.count(Counter.STREAM_EVICTED_BYTES, by_bytes)
+
+    def show_indexes(self, by_bytes: int) -> None:
+        """Report a change in how much of the caches consists of the indexes of slices."""
+        self._index_bytes += by_bytes
+        self._show_indexes(self._index_bytes)
 
     def lend(self, more_bytes: int) -> None:
         """Make room for memory that cannot be evicted, or take it back if ``more_bytes`` is negative.
