@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from itertools import pairwise, repeat
@@ -477,13 +477,11 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 class KeyedRecord(Struct, gc=False):
-    """Holds what compaction needs of a record, and where its bytes are in the unpacked batch."""
+    """Holds what compaction needs of a record."""
 
     offset_delta: int
     key: bytes | None
     is_tombstone: bool
-    begin: int = 0
-    end: int = 0
 
 
 class KeyedBatch:
@@ -517,17 +515,30 @@ class KeyedBatch:
             if part.work >= len(part) + STEP_RECORDS // 2:
                 yield []
             are_null = [value is None for value in part.values]
-            ends = part.bounds[1:]
-            yield list(map(KeyedRecord, part.deltas, part.keys, are_null, part.bounds, ends))
+            yield list(map(KeyedRecord, part.deltas, part.keys, are_null))
 
-    def keep(self, record: KeyedRecord) -> None:
-        """Add a record to the copy. Call it in the order of the records."""
-        plain = self._batch.plain
-        self._kept += plain[record.begin : record.end]
-        self._kept_count += 1
-        self._last_delta = record.offset_delta
-        delta_ms, _ = _varint(plain, _varint(plain, record.begin)[1] + 1)
-        self._newest_delta_ms = max(self._newest_delta_ms, delta_ms)
+    def keeping(self, kept: Iterable[int]) -> Iterator[None]:
+        """Copy the records for which ``kept`` is true, and yield after each whole step.
+
+        It goes by the records' lengths alone, so ``steps`` must have accepted the same bytes.
+        """
+        for work in self._batch.decompress():
+            if work >= STEP_RECORDS:
+                yield None
+        plain, end, work = self._batch.plain, 0, 0
+        for is_kept in kept:
+            size, at = _varint(plain, end)
+            begin, end = end, at + size
+            if is_kept:
+                self._kept += plain[begin:end]
+                self._kept_count += 1
+                delta_ms, at = _varint(plain, at + 1)
+                self._last_delta, _ = _varint(plain, at)
+                self._newest_delta_ms = max(self._newest_delta_ms, delta_ms)
+            work += 1 + size // RECORD_WORK_BYTES
+            if work >= STEP_RECORDS:
+                work = 0
+                yield None
 
     def compressing(self) -> Iterator[None]:
         """Compress the kept records in short steps. ``rebuilt`` does whatever is left."""

@@ -33,10 +33,11 @@ from tests.unit.kafka.test_records import theirs
 
 def only(data, deltas):
     batch = KeyedBatch(data)
-    for records in batch.steps():
-        for record in records:
-            if record.offset_delta in deltas:
-                batch.keep(record)
+    list(
+        batch.keeping(
+            [one.offset_delta in deltas for step in KeyedBatch(data).steps() for one in step]
+        )
+    )
     return batch.rebuilt()
 
 
@@ -119,7 +120,6 @@ def test_a_large_batch_is_compressed_again_in_many_steps(codec):
     data = pack([Record(at, 1, b"k", bytes(300_000)) for at in range(3)], base_offset=0)
     batch = KeyedBatch(data)
     batch.head = structs.replace(batch.head, attributes=codec)
-    for record in [one for step in batch.steps() for one in step][1:]:
-        batch.keep(record)
+    assert len(list(batch.keeping([False, True, True]))) >= 3
     assert len(list(batch.compressing())) > 10
     assert seen(batch.rebuilt()) == seen(data)[1:]

@@ -6,14 +6,22 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from woodpecker.server.memory import streaming_within
 from woodpecker.streaming.core.archive import key_map
 from woodpecker.streaming.core.archive.compaction import (
     NEVER,
+    Due,
     is_due,
     may_drop_tombstone,
+    most_keys,
+    piece_weight,
+    tables_bytes,
+    to_map,
     tombstones_expired,
 )
 from woodpecker.streaming.core.archive.key_map import KeyMap
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.memory import Line, Purpose, part_bytes
 from woodpecker.streaming.settings import DEFAULTS
 
 
@@ -24,10 +32,31 @@ def test_the_key_map_is_a_dictionary_of_limited_size(keys, max_keys):
     with closing(KeyMap(max_keys, b"salt")) as found:
         for offset, key in enumerate(keys):
             has_room = key in expected or len(expected) < max_keys
-            assert found.put(key, offset) == has_room
+            assert found.put(key, offset) == (expected.get(key, -1) if has_room else None)
             if has_room:
                 expected[key] = offset
         assert [found.get(key) for key in keys] == [expected.get(key, -1) for key in keys]
+
+
+GIGABYTE = Slice(0, 0, 10**9, *[0] * 9, messages=5_000_000, content_bytes=10**9)
+
+
+@pytest.mark.parametrize("mib", [512, 1024, 2048, 65536])
+def test_compacting_a_joined_slice_leaves_memory_for_merging(mib):
+    fitted = streaming_within(DEFAULTS, mib << 20, 3, has_journal=True)
+    line = Line(part_bytes(fitted.budget_bytes, Purpose.TIDYING))
+    slices_bytes = 2 * fitted.archive_object_bytes
+    keys = most_keys(line.limit_bytes, slices_bytes)
+    line.held_bytes = tables_bytes(keys) + slices_bytes
+    assert keys > 200_000
+    assert line.admits(line.limit_bytes)
+    assert piece_weight(GIGABYTE, fitted.archive_built_bytes) < 1.1 * fitted.archive_built_bytes
+
+
+@pytest.mark.parametrize(("clean", "mapped"), [(0, 5), (30, 30), (90, 10)])
+def test_a_long_backlog_is_mapped_in_portions(clean, mapped):
+    slices = (GIGABYTE,) * 100
+    assert len(list(to_map(Due(slices[clean:], slices)))) == mapped
 
 
 def test_the_largest_key_map_takes_128_mib():

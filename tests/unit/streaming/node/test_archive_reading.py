@@ -321,8 +321,7 @@ def without_x(entry):
     if entry.kind == KAFKA:
         batch = KeyedBatch(entry.payloads[0])
         kept = [one.offset_delta for one in unpack(entry.payloads[0]) if one.value != b"x"]
-        for record in (one for step in batch.steps() for one in step if one.offset_delta in kept):
-            batch.keep(record)
+        list(batch.keeping([one.offset_delta in kept for step in batch.steps() for one in step]))
         changes = {"payloads": [batch.rebuilt()]} if kept else {}
     else:
         kept = [at for at, one in enumerate(entry.payloads) if one != b"x"]

@@ -10,16 +10,25 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
   are all later tombstones, because it may hold a value that they delete.
 - [C327] A tombstone that an Iceberg sink has not committed stays for as long as retention would wait
   for that sink. The record that removes tombstones says where the last of them ended.
+- [C571] A large slice is rewritten in *pieces*, which are slices of the usual size. One record
+  replaces it with all of them, after the last has been written.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.expiry import NOT_HELD, cut_after
+from woodpecker.streaming.core.archive.key_map import keys_within, map_bytes
 from woodpecker.streaming.core.archive.records import Policy, Slice
+from woodpecker.streaming.core.archive.rules import MOST_SLICES
 from woodpecker.streaming.core.tables.archive import Archive
 
 NEVER = 0  # the time on a slice that holds no tombstone which could be removed
+MARKS_A_KEY = 4
+# Nothing is recorded during the first pass, so a long backlog is divided among several compactions.
+MAPPED_BYTES = 4 << 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +140,45 @@ def has_expired(of: Slice, policy: Policy, now_us: int, hold: Hold) -> bool:
         now_ms=now_us // 1000,
         delete_retention_ms=policy.delete_retention_ms,
     ) and not hold.keeps(cut_after(of).removed_end, of.last_tick)
+
+
+def to_map(due: Due) -> Iterator[Slice]:
+    """Yield the dirty slices for one compaction: enough to be worth rewriting the clean ones."""
+    clean = due.to_read[: len(due.to_read) - len(due.dirty)]
+    left_bytes = max(MAPPED_BYTES, sum(one.size_bytes for one in clean))
+    for one in due.dirty:
+        yield one
+        left_bytes -= one.size_bytes
+        if left_bytes <= 0:
+            return
+
+
+def tables_bytes(keys: int) -> int:
+    """Return the size of the key map and the marks of a compaction that maps this many keys."""
+    return map_bytes(keys) + MARKS_A_KEY * keys
+
+
+def most_keys(part_bytes: int, slices_bytes: int) -> int:
+    """Return how many keys a compaction may map, given the memory for tidying and its slices.
+
+    It can take hours, so it leaves a quarter of that memory free, with which merging can go on.
+    """
+    room_bytes = max(part_bytes * 3 // 4 - slices_bytes, part_bytes // 16)
+    return max(1, keys_within(room_bytes - MARKS_A_KEY * keys_within(room_bytes)))
+
+
+def weight_of(content_bytes: int, messages: int) -> int:
+    """Return a measure of size that no compression changes, and that counts empty messages."""
+    return content_bytes + 4 * messages
+
+
+def piece_weight(of: Slice, slice_bytes: int) -> int:
+    """Return the weight at which a piece is full. All pieces must fit into one record [C571]."""
+    weight = weight_of(of.content_bytes, of.messages)
+    size_bytes = max(of.size_bytes, of.content_bytes)
+    # An ordinary slice may exceed its limit a little, which is no reason to rewrite it.
+    pieces = 1 if 2 * size_bytes <= 3 * slice_bytes else -(-size_bytes // slice_bytes)
+    return weight // min(pieces, MOST_SLICES) + 1
 
 
 def _dirty_bytes(of: Slice, clean_offset: int) -> int:

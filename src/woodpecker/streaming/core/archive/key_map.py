@@ -38,17 +38,21 @@ class KeyMap:
         self._words = memoryview(self._memory).cast("Q")
         self._hasher = blake2b(digest_size=16, salt=salt)
 
-    def put(self, key: bytes, offset: int) -> bool:
-        """Record the key's newest offset. Return False if the key is new and the map is full."""
+    def put(self, key: bytes, offset: int) -> int | None:
+        """Record the key's newest offset, and return its previous one or -1.
+
+        Return None instead if the key is new and the map is full.
+        """
         words = self._words
         at, low, high = self._find(key)
-        if not words[at + 2]:
+        older = words[at + 2] - 1
+        if older < 0:
             if not self._room:
-                return False
+                return None
             self._room -= 1
             words[at], words[at + 1] = low, high
         words[at + 2] = offset + 1
-        return True
+        return older
 
     def get(self, key: bytes) -> int:
         """Return the key's newest offset, or -1."""

@@ -18,7 +18,8 @@
    bytes are no longer needed (``streaming/core/archive/merging.py``).
 6. ``compactor.py`` then compacts the channels that are due
    (``streaming/core/archive/compaction.py``). One pass fills the key map
-   (``streaming/core/archive/key_map.py``), and a second rewrites the slices that lose a message.
+   (``streaming/core/archive/key_map.py``) and marks what is superseded
+   (``streaming/core/archive/marks.py``). A second rewrites the slices that lose a message or are large.
    The policy for compaction and retention by size comes from the topic's settings
    (``streaming/core/channels/topic_policy.py``), and the coordinator writes it to the log of each
    partition (``streaming/coordinator/policies.py``).

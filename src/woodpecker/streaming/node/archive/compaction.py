@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, closing
 
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.iceberg.core.names import table_of
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.compaction import (
+    MARKS_A_KEY,
     NO_HOLD,
     Due,
     Hold,
     has_expired,
     is_superseded,
     may_drop_tombstone,
+    piece_weight,
+    to_map,
+    weight_of,
 )
 from woodpecker.streaming.core.archive.key_map import KeyMap
+from woodpecker.streaming.core.archive.marks import Marks
+from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
-from woodpecker.streaming.node.archive.keyed_entries import open_entry
+from woodpecker.streaming.node.archive.keyed_entries import KafkaEntry, NativeEntry, open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
@@ -37,10 +43,11 @@ class Damaged(Exception):
 
 @dataclass(slots=True)
 class Cleaned:
-    """What the second pass made of one slice.
+    """What the second pass made of one slice, or of one piece of a large slice [C571].
 
     Attributes:
-        writer: the remaining messages, or None if none was removed.
+        writer: the remaining messages, or None if the slice stays as it is.
+        is_last: no further piece of the slice follows.
         has_new_tombstones: this compaction removed the older values of a tombstone that stays.
         has_old_tombstones: an earlier compaction did so, and the tombstone has not expired yet.
         tombstones_end: the seq and index after the last tombstone that was removed.
@@ -48,6 +55,7 @@ class Cleaned:
 
     old: Slice
     writer: SliceWriter | None = None
+    is_last: bool = False
     has_new_tombstones: bool = False
     has_old_tombstones: bool = False
     has_unreadable: bool = False
@@ -93,26 +101,26 @@ class CompactionPass:
         self._unreadable_offset = next(unreadable, 1 << 63)
         self._work = 0
 
-    async def run(self, due: Due) -> AsyncGenerator[Cleaned, None]:
+    async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned, None]:
         """Yield the result for each slice, oldest first [C62]. It ends early if the policy changes.
 
         Raises: Damaged, Unavailable; InvalidRequest: a library is missing.
         """
-        most_keys = self._leader.settings.compaction_max_keys
-        keys = KeyMap(
-            min(most_keys, sum(one.messages for one in due.dirty)),
-            bytes.fromhex(self._leader.runtime.token()),
-        )
-        try:
-            for one in due.dirty:
-                if not self._is_wanted or not await self._map_slice(one, keys):
+        most_keys = min(most_keys, sum(one.messages for one in due.dirty))
+        first = max(self._clean_before, due.dirty[0].first_offset if due.dirty else 0)
+        with (
+            closing(KeyMap(most_keys, bytes.fromhex(self._leader.runtime.token()))) as keys,
+            closing(Marks(first, MARKS_A_KEY * most_keys)) as marks,
+        ):
+            for one in to_map(due):
+                if not self._is_wanted or not await self._map_slice(one, keys, marks):
                     break
             for one in due.to_read:
                 if not self._is_wanted or one.first_offset >= self.clean_offset:
                     return
-                yield await self._clean_slice(one, keys)
-        finally:
-            keys.close()
+                async with aclosing(self._clean_slice(one, keys, marks)) as pieces:
+                    async for cleaned in pieces:
+                        yield cleaned
 
     @property
     def _is_wanted(self) -> bool:
@@ -120,27 +128,29 @@ class CompactionPass:
 
     # --- the first pass ---
 
-    async def _map_slice(self, of: Slice, keys: KeyMap) -> bool:
+    async def _map_slice(self, of: Slice, keys: KeyMap, marks: Marks) -> bool:
         """Put the dirty keys of a slice into the map. Return False if the map is full."""
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
                 for entry in entries:
                     is_dirty = entry.end_offset > self._clean_before
-                    if is_dirty and not await self._map_entry(entry, keys):
+                    if is_dirty and not await self._map_entry(entry, keys, marks):
                         return False
         self.clean_offset = of.end_offset
         return True
 
-    async def _map_entry(self, entry: Entry, keys: KeyMap) -> bool:
+    async def _map_entry(self, entry: Entry, keys: KeyMap, marks: Marks) -> bool:
         try:
             for records in open_entry(entry).steps():
                 for record in records:
                     offset = entry.offset + record.offset_delta
-                    if record.key is None or offset < self._clean_before:
+                    if offset < self._clean_before:
                         continue
-                    if not keys.put(record.key, offset):
+                    older = -1 if record.key is None else keys.put(record.key, offset)
+                    if older is None:
                         self.clean_offset = offset
                         return False
+                    marks.note(offset, older, is_tombstone=record.is_tombstone)
                 await self._worked(len(records))
         except Corrupt:
             # None of its keys was mapped, and the second pass keeps it.
@@ -149,15 +159,26 @@ class CompactionPass:
 
     # --- the second pass ---
 
-    async def _clean_slice(self, of: Slice, keys: KeyMap) -> Cleaned:
-        cleaned, writer = Cleaned(of), self._leader.archive.new_slice(self._vcid)
-        hold = hold_of(self._leader, self._vcid)
-        is_expired = has_expired(of, self._policy, self._leader.sequencer.age_clock_us, hold)
+    async def _clean_slice(
+        self, of: Slice, keys: KeyMap, marks: Marks
+    ) -> AsyncGenerator[Cleaned, None]:
+        leader, vcid = self._leader, self._vcid
+        cleaned, writer, weight = Cleaned(of), leader.archive.new_slice(vcid), 0
+        full_weight = piece_weight(of, slice_bytes_of(leader.sequencer.fold, vcid, leader.settings))
+        hold = hold_of(leader, vcid)
+        is_expired = has_expired(of, self._policy, leader.sequencer.age_clock_us, hold)
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
                 for entry in entries:
+                    if weight >= full_weight:
+                        cleaned.writer = writer
+                        yield cleaned
+                        writer, weight = leader.archive.new_slice(vcid), 0
+                        cleaned = Cleaned(of, writer, tombstones_end=cleaned.tombstones_end)
                     try:
-                        rest = await self._clean_entry(entry, keys, cleaned, is_expired=is_expired)
+                        rest = await self._clean_entry(
+                            entry, keys, marks, cleaned, is_expired=is_expired
+                        )
                     except Corrupt:
                         rest, cleaned.has_unreadable = entry, True
                         self._unreadable_offset = min(self._unreadable_offset, entry.offset)
@@ -165,15 +186,41 @@ class CompactionPass:
                         cleaned.writer = writer
                     if rest is not None:
                         writer.add(rest)
-        return cleaned
+                        # A batch can grow when it is compressed again, which must not add pieces.
+                        weight += weight_of(min(rest.size_bytes, entry.size_bytes), rest.messages)
+                    await self._worked(1)
+        cleaned.is_last = True
+        yield cleaned
 
     async def _clean_entry(
-        self, entry: Entry, keys: KeyMap, cleaned: Cleaned, *, is_expired: bool
+        self, entry: Entry, keys: KeyMap, marks: Marks, cleaned: Cleaned, *, is_expired: bool
     ) -> Entry | None:
         """Return what remains of an entry. Raises: Corrupt: it cannot be unpacked."""
         if entry.offset >= self.clean_offset:
             return entry
-        opened, kept = open_entry(entry), bytearray()
+        opened, kept = None, marks.kept(entry.offset, entry.end_offset, entry.messages)
+        if kept is None:
+            opened = open_entry(entry)
+            kept = await self._judge(entry, opened, keys, cleaned, is_expired=is_expired)
+        if 0 not in kept:
+            return entry
+        rest = None
+        for rest in (opened or open_entry(entry)).only(kept) if 1 in kept else ():
+            if rest is None:
+                await self._worked(min(len(kept) + entry.size_bytes // 256, RECORDS_A_TURN))
+        return rest
+
+    async def _judge(
+        self,
+        entry: Entry,
+        opened: KafkaEntry | NativeEntry,
+        keys: KeyMap,
+        cleaned: Cleaned,
+        *,
+        is_expired: bool,
+    ) -> bytes:
+        """Return for each message whether it stays, by looking up its key. Raises: Corrupt."""
+        kept = bytearray()
         for records in opened.steps():
             for record in records:
                 offset = entry.offset + record.offset_delta
@@ -187,13 +234,7 @@ class CompactionPass:
                     kept.append(False)
                     cleaned.tombstones_end = _position_after(entry, record.offset_delta)
             await self._worked(len(records))
-        if all(kept):
-            return entry
-        rest = None
-        for rest in opened.only(kept) if any(kept) else ():
-            if rest is None:
-                await self._worked(min(len(kept) + entry.size_bytes // 256, RECORDS_A_TURN))
-        return rest
+        return bytes(kept)
 
     def _keeps(self, offset: int, cleaned: Cleaned, *, is_expired: bool) -> bool:
         """Return whether a tombstone stays that is its key's newest message, and note why [C63]."""

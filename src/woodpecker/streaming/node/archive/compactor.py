@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, aclosing
 from dataclasses import field
-from itertools import groupby
 
 from msgspec import structs
 
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.archive.compaction import NEVER, Due, what_is_due
-from woodpecker.streaming.core.archive.key_map import map_bytes
+from woodpecker.streaming.core.archive.compaction import (
+    NEVER,
+    Due,
+    most_keys,
+    tables_bytes,
+    what_is_due,
+)
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
-from woodpecker.streaming.core.memory import Purpose
+from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged, hold_of
 from woodpecker.streaming.node.archive.merging import in_portions
 from woodpecker.streaming.node.archive.pace import ArchivePace
+from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
 
 CHANNELS_A_TURN = 50
@@ -49,9 +54,10 @@ class Compactor:
         due, debt = await self._jobs(), leader.archive.figures.compacting
         debt.set(sum(job.size_bytes for job in due))
         for jobs in in_portions(due, most_bytes):
+            keys, memory_bytes = self._room_for(jobs)
             async with (
                 leader.context.archive_budget.tidying,
-                leader.context.budget.memory.reserve(Purpose.TIDYING, self._memory_bytes(jobs)),
+                leader.context.budget.memory.reserve(Purpose.TIDYING, memory_bytes),
             ):
                 loaded: Mapping[tuple[int, int], memoryview] = {}
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
@@ -59,16 +65,25 @@ class Compactor:
                     loaded = await leader.archive.read_many(slices)
                 with _Output(leader, self._pace) as output:
                     for job in jobs:
-                        await self._compact(job, loaded, output)
-                        debt.pay(job.size_bytes)
+                        await self._compact(job, keys, loaded, output)
                     await output.flush()
+            # What has become due meanwhile counts too, or the pace would drop while it piles up.
+            debt.set(sum(job.size_bytes for job in await self._jobs()))
 
-    def _memory_bytes(self, jobs: list[_Job]) -> int:
-        """Return the size of the largest key map, and of the old and new slices that are held."""
+    def _room_for(self, jobs: list[_Job]) -> tuple[int, int]:
+        """Return how many keys each job may map, and the memory for them and the slices held."""
         settings = self._leader.settings
-        keys = max(sum(one.messages for one in job.due.dirty) for job in jobs)
-        slices_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
-        return map_bytes(min(keys, settings.compaction_max_keys)) + 2 * slices_bytes
+        largest_bytes = max(
+            max(one.size_bytes, one.content_bytes) for job in jobs for one in job.due.to_read
+        )
+        held_bytes = min(sum(job.size_bytes for job in jobs), settings.archive_object_bytes)
+        slices_bytes = 2 * max(held_bytes, largest_bytes // MOST_SLICES)
+        keys = min(
+            max(sum(one.messages for one in job.due.dirty) for job in jobs),
+            settings.compaction_max_keys,
+            most_keys(part_bytes(settings.budget_bytes, Purpose.TIDYING), slices_bytes),
+        )
+        return keys, tables_bytes(keys) + slices_bytes
 
     async def _jobs(self) -> list[_Job]:
         sequencer, jobs = self._leader.sequencer, []
@@ -91,16 +106,18 @@ class Compactor:
         return what_is_due(archives.of(vcid), policy, now_us, hold_of(leader, vcid))
 
     async def _compact(
-        self, job: _Job, loaded: Mapping[tuple[int, int], memoryview], output: _Output
+        self, job: _Job, keys: int, loaded: Mapping[tuple[int, int], memoryview], output: _Output
     ) -> None:
         self._pace.start()
         compaction = CompactionPass(self._leader, self._pace, job.vcid, job.policy, loaded)
         try:
-            async with aclosing(compaction.run(job.due)) as results:
+            async with aclosing(compaction.run(job.due, keys)) as results:
                 async for cleaned in results:
                     output.add(job, cleaned, min(compaction.clean_offset, cleaned.old.end_offset))
+                    if not cleaned.is_last:
+                        await output.make_room()
                     # After a refusal, older values would outlive the tombstones in later slices.
-                    if output.is_full and job.vcid in await output.flush():
+                    elif output.is_full and job.vcid in await output.flush():
                         return
                     self._pace.start()
         except Damaged as error:
@@ -112,18 +129,35 @@ class _Pending:
     """The results for one channel that are not recorded yet.
 
     Attributes:
-        slices: for each old slice its successor, if it has one, and whether that gets a new time.
+        slices: for each old slice its successors, and whether each gets a new time.
+        pieces: the same for a slice that is not finished. They are never recorded [C571].
         tombstones_ends: for each old slice, where the last tombstone that it loses ends.
     """
 
     policy: Policy
     clean_offset: int = 0
-    slices: dict[tuple[int, int], tuple[Slice | None, bool]] = field(default_factory=dict)
+    slices: dict[tuple[int, int], list[tuple[Slice, bool]]] = field(default_factory=dict)
+    pieces: list[tuple[Slice, bool]] = field(default_factory=list)
     tombstones_ends: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+
+    def runs_in(self, listed: Iterable[Slice]) -> Iterator[list[Slice]]:
+        """Yield the changed slices in adjacent runs, each of whose successors fit into a record."""
+        run: list[Slice] = []
+        count = 0
+        for old in listed:
+            made = self.slices.get(old.place)
+            if run and (made is None or count + len(made) > MOST_SLICES):
+                yield run
+                run, count = [], 0
+            if made is not None:
+                run.append(old)
+                count += len(made)
+        if run:
+            yield run
 
 
 class _Output(ExitStack):
-    """Collects the results of compactions in an object, and records them channel by channel."""
+    """Collects the results of compactions in objects, and records them channel by channel."""
 
     def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         super().__init__()
@@ -131,24 +165,37 @@ class _Output(ExitStack):
         self.is_full = False
         self._leader = leader
         self._new = self.enter_context(leader.archive.new_object())
+        self._written: list[NewObject] = []
         self._pending: dict[int, _Pending] = {}
 
     def add(self, job: _Job, cleaned: Cleaned, clean_offset: int) -> None:
-        """Take the result for the channel's next slice."""
+        """Take the result for the channel's next slice or piece."""
         old, writer = cleaned.old, cleaned.writer
         pending = self._pending.setdefault(job.vcid, _Pending(job.policy))
-        pending.clean_offset = clean_offset
         made = old if writer is None else self._new.add(writer) if writer.size_bytes else None
         if made is not None:
             tombstones_us = old.tombstones_us if cleaned.has_old_tombstones else NEVER
             made = structs.replace(
                 made, tombstones_us=tombstones_us, has_unreadable=cleaned.has_unreadable
             )
-        if made != old or cleaned.has_new_tombstones:
-            pending.slices[old.place] = made, cleaned.has_new_tombstones
+            pending.pieces.append((made, cleaned.has_new_tombstones))
+        if not cleaned.is_last:
+            return
+        if pending.pieces != [(old, False)]:
+            pending.slices[old.place] = pending.pieces
             pending.tombstones_ends[old.place] = cleaned.tombstones_end
+        pending.clean_offset, pending.pieces = clean_offset, []
         most_bytes = self._leader.settings.archive_object_bytes // 2
-        self.is_full = self._new.size_bytes >= most_bytes or len(pending.slices) >= MOST_SLICES
+        size_bytes = sum(one.size_bytes for one in (*self._written, self._new))
+        self.is_full = size_bytes >= most_bytes or len(pending.slices) >= MOST_SLICES
+
+    async def make_room(self) -> None:
+        """Between two pieces, write the object if it is large enough, but record nothing."""
+        # Pieces are nearly half an object, so a higher limit would keep two of them in memory.
+        if self._new.size_bytes >= self._leader.settings.archive_object_bytes // 4:
+            await self._leader.archive.write(self._new, self._pace)
+            self._written.append(self._new)
+            self._new = self.enter_context(self._leader.archive.new_object())
 
     async def flush(self) -> set[int]:
         """Write the object, sequence the replacements, and return the vcids that were refused."""
@@ -158,10 +205,10 @@ class _Output(ExitStack):
         # channel's replacements or none [C62].
         changes = [one for vcid in pending for one in self._replacements(vcid)]
         policies = {vcid: one.policy for vcid, one in pending.items()}
-        admitted = store.replace(changes, [self._new], policies)
+        admitted = store.replace(changes, [*self._written, self._new], policies)
         self.close()
         self._new = self.enter_context(store.new_object())
-        self._pending, self.is_full = {}, False
+        self._pending, self._written, self.is_full = {}, [], False
         return {one.vcid for one in changes} - {one.vcid for one in admitted}
 
     def _replacements(self, vcid: int) -> Iterator[Replacement]:
@@ -169,14 +216,11 @@ class _Output(ExitStack):
         sequencer, pending = self._leader.sequencer, self._pending[vcid]
         archive = sequencer.fold.archives.of(vcid)
         clean_offset = archive.clean_offset
-        for is_changed, group in groupby(archive.slices, lambda one: one.place in pending.slices):
-            if not is_changed:
-                continue
-            run = list(group)
+        for run in pending.runs_in(archive.slices):
             made = tuple(
                 structs.replace(one, tombstones_us=sequencer.clock_us) if is_new else one
-                for one, is_new in (pending.slices[old.place] for old in run)
-                if one is not None
+                for old in run
+                for one, is_new in pending.slices[old.place]
             )
             # They may go into several records, of which a crash can leave only the first.
             clean_offset = min(pending.clean_offset, run[-1].end_offset)

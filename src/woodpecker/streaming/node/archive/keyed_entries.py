@@ -44,14 +44,10 @@ class KafkaEntry:
         """Yield the messages in short lists. Raises: Corrupt, before any message is yielded."""
         return self._batch.steps()
 
-    def only(self, kept: bytearray) -> Iterator[Entry | None]:
+    def only(self, kept: bytes) -> Iterator[Entry | None]:
         """Yield None after each step, and at last the entry with the messages that ``kept`` marks."""
-        marks = iter(kept)
-        for records in self._batch.steps():
-            for record, is_kept in zip(records, marks, strict=False):
-                if is_kept:
-                    self._batch.keep(record)
-            yield None
+        yield from self._batch.keeping(kept)
+        yield None
         # The first parts are all that a small batch has, and they need no pause.
         yield from islice(self._batch.compressing(), SHORT_PARTS, None)
         data = self._batch.rebuilt()
@@ -77,7 +73,7 @@ class NativeEntry:
             while step := list(islice(records, STEP_RECORDS)):
                 yield step
 
-    def only(self, kept: bytearray) -> Iterator[Entry | None]:
+    def only(self, kept: bytes) -> Iterator[Entry | None]:
         entry, indexes = self._entry, list(compress(self._indexes, kept))
         parts, size_bytes = [], 0
         for first, part, _ in parts_of(messages_of_entry(entry)):

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec import structs
 
 from woodpecker.kafka import connection_order
+from woodpecker.streaming.core.archive import marks
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.cluster import sickness
 from woodpecker.streaming.core.cluster.fleet import Fleet
@@ -68,7 +69,10 @@ def kafka_tombstones_go_at_once() -> Patches:
 
 @mutant("compaction keeps the newest message of each key", KAFKA)
 def kafka_compaction_keeps_the_oldest() -> Patches:
-    return [(compaction, "is_superseded", lambda offset, newest: offset == newest)]
+    return [
+        (compaction, "is_superseded", lambda offset, newest: offset == newest),
+        (marks, "_AS_KEPT", bytes.maketrans(b"\1\2", b"\0\1")),
+    ]
 
 
 @mutant("a leader deletes the objects that its predecessors left behind", KAFKA)
