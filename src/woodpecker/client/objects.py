@@ -105,7 +105,7 @@ class LogObjects:
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
         store = await self._store(storage)
-        await store.write_stream(key, WideStream(parts, 0, long_lived))
+        await store.write_stream(key, WideStream(parts, 0, long_lived, is_narrow=True))
         await self._confirm(store, key, name)
 
     async def _store(self, storage: int) -> ObjectStore:

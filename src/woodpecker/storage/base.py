@@ -37,12 +37,14 @@ class WideStream:
         long_lived: as in ``create``. Parts without hints are long-lived too.
         is_retried: the caller sends everything again after OutcomeUnknown, so the store may try a
             short time limit first.
+        is_narrow: memory matters more than speed, so the store sends less at once than usual.
     """
 
     parts: AsyncIterable[Buffer]
     at_once_bytes: int
     long_lived: bool = True
     is_retried: bool = False
+    is_narrow: bool = False
 
     def __aiter__(self) -> AsyncIterator[Buffer]:
         return aiter(self.parts)

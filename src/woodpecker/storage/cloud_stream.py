@@ -23,11 +23,13 @@ if TYPE_CHECKING:
     from woodpecker.storage.cloud_session import CloudSession
 
 PART_BYTES = 8 * 1024 * 1024  # x 10,000 parts: objects up to 80 GiB
-PARTS_AT_ONCE = 4
+PARTS_AT_ONCE, NARROW_PARTS = 4, 2
 
 
 def parts_at_once(parts: AsyncIterable[Buffer]) -> int:
     """Return how many parts of a multipart upload are in flight at once."""
+    if isinstance(parts, WideStream) and parts.is_narrow:
+        return NARROW_PARTS
     wanted = parts.at_once_bytes // PART_BYTES if isinstance(parts, WideStream) else 0
     return max(PARTS_AT_ONCE, wanted)
 
@@ -87,8 +89,8 @@ class Upload:
         sending = self._runtime.spawn(self._mapped(put), f"upload {self._path}")
         size = 0
         try:
-            for part in head:
-                size += await self._hand_over(part, sending)
+            while head:
+                size += await self._hand_over(head.pop(0), sending)
             async for buffer in rest:
                 size += await self._hand_over(bytes(buffer), sending)
             await self._hand_over(None, sending)

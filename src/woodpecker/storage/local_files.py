@@ -34,6 +34,7 @@ TEMP_PREFIX = ".wp-tmp-"
 # Besides our temporary files, these begin the files of the macOS Finder, and deleted files that
 # NFS, FUSE and SMB keep while they are open.
 NOT_KEYS = (TEMP_PREFIX, ".DS_Store", "._", ".nfs", ".fuse_hidden", ".smbdelete")
+LARGE_TEMP_BYTES, LARGE_TEMP_MAX_AGE_MS = 32 << 20, 600_000
 TEMP_MAX_AGE_MS = 24 * 3600 * 1000
 SYNCED_DIRECTORIES_MAX = 10_000
 
@@ -334,11 +335,16 @@ def _sorted_children(
 
 
 def sweep_temps(directory: str, now_ms: int) -> None:
-    """Remove temporary files nobody has written to for a day; failures do not matter."""
+    """Remove temporary files nobody has written to for a day; failures do not matter.
+
+    A large one, as a killed join leaves it, goes sooner. If its writer is alive, the write fails.
+    """
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for entry in entries:
             if entry.name.startswith(TEMP_PREFIX):
                 begin_step()
-                modified_ms = entry.stat().st_mtime_ns // 1_000_000
-                if modified_ms < now_ms - TEMP_MAX_AGE_MS:
+                status = entry.stat()
+                is_large = status.st_size > LARGE_TEMP_BYTES
+                most_ms = LARGE_TEMP_MAX_AGE_MS if is_large else TEMP_MAX_AGE_MS
+                if status.st_mtime_ns // 1_000_000 < now_ms - most_ms:
                     os.unlink(entry.path)

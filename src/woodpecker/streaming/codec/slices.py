@@ -16,8 +16,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
 import msgspec
-from msgspec import Struct
-from xxhash import xxh3_64_intdigest
+from msgspec import Struct, structs
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 from woodpecker.codec.compression import NONE, Buffer, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -31,6 +31,7 @@ FORMAT = 1
 PLAIN = 0  # native messages or a broadcast: position (seq + i, 0), tick + i
 TRANSACTION = 1  # a native transaction, or a large message that was joined: position (seq, i), tick
 KAFKA = 2  # a record batch, which is the only payload: position (seq, i), tick
+_ARRAY_16, _ARRAY_32 = 0xDC, 0xDD  # msgpack's headers of arrays with more than 15 items
 _OVERHEAD_BYTES = 48  # roughly what an entry takes beyond its messages
 
 if TYPE_CHECKING:
@@ -181,10 +182,8 @@ class SliceWriter:
         entries, self._entries = self._entries, []
         if not self._index:
             self._first = entries[0].offset, entries[0].seq, entries[0].tick
-        data = raw = _encode(entries)
-        compression = NONE
-        if self._compression != NONE and len(packed := compress(self._compression, raw)) < len(raw):
-            data, compression = packed, self._compression
+        raw = _encode(entries)
+        data, compression = _packed(raw, self._compression)
         last = entries[-1]
         self._end_index = 1 if last.kind == PLAIN else last.span
         self._index.append(
@@ -203,6 +202,102 @@ class SliceWriter:
         self._blocks.append(data)
         self._messages += sum(map(_MESSAGES, entries))
         self.size_bytes = self._stored_bytes = self._stored_bytes + len(data)
+
+
+def _packed(raw: bytes, compression: int) -> tuple[bytes, int]:
+    if compression != NONE and len(packed := compress(compression, raw)) < len(raw):
+        return packed, compression
+    return raw, NONE
+
+
+class BlockCopier:
+    """Collects blocks for a new slice, and combines the small ones up to about ``block_bytes``.
+
+    No entry is decoded, because the items of msgpack arrays can follow a new header as they are.
+    """
+
+    def __init__(self, block_bytes: int, compression: int) -> None:
+        self._block_bytes = block_bytes
+        self._compression = compression
+        self._rows: list[BlockInfo] = []
+        self._parts: list[Buffer] = []
+        self._small: list[BlockInfo] = []
+        self._items: list[Buffer] = []
+        self._entries = self._small_bytes = 0
+
+    def add(self, data: Buffer, block: BlockInfo, *, where: str = "slice") -> None:
+        """Check a stored block and append it [C562]. Raises: Corrupt."""
+        check_block(data, block, where=where)
+        if block.raw_bytes >= self._block_bytes:
+            self._combine()
+            self._rows.append(block)
+            self._parts.append(data)
+            return
+        if block.compression != NONE:
+            data = decompress(block.compression, data, block.raw_bytes, where=where)
+        view = memoryview(data)
+        head_bytes = {_ARRAY_16: 3, _ARRAY_32: 5}.get(view[0], 1)
+        self._entries += int.from_bytes(view[1:head_bytes]) if head_bytes > 1 else view[0] & 0x0F
+        self._items.append(view[head_bytes:])
+        self._small.append(block)
+        self._small_bytes += block.raw_bytes
+        if self._small_bytes >= self._block_bytes:
+            self._combine()
+
+    def finish(self) -> tuple[list[BlockInfo], list[Buffer]]:
+        """Return the rows for ``joined_slice``, and the bytes of their blocks in parts."""
+        self._combine()
+        return self._rows, self._parts
+
+    def _combine(self) -> None:
+        if not self._small:
+            return
+        parts: list[Buffer] = [bytes((_ARRAY_32,)) + self._entries.to_bytes(4), *self._items]
+        raw_bytes, compression, digest = sum(map(len, parts)), NONE, xxh3_64()
+        if self._compression != NONE:
+            data, compression = _packed(b"".join(parts), self._compression)
+            parts = [data]
+        for part in parts:
+            digest.update(part)
+        row = structs.replace(
+            self._small[-1],
+            size_bytes=sum(map(len, parts)),
+            raw_bytes=raw_bytes,
+            compression=compression,
+            digest=digest.intdigest(),
+            newest_ms=max(map(_NEWEST, self._small)),
+        )
+        self._rows.append(row)
+        self._parts += parts
+        self._small, self._items, self._entries, self._small_bytes = [], [], 0, 0
+
+
+def joined_slice(
+    vcid: int, old: Sequence[Slice], blocks: Sequence[BlockInfo], token: int, at: int
+) -> tuple[Slice, bytes]:
+    """Describe a slice whose ``blocks`` hold all messages of ``old``, and return its index too."""
+    rows, size_bytes = [], 0
+    for block in blocks:
+        rows.append(structs.replace(block, at=size_bytes))
+        size_bytes += block.size_bytes
+    index = MAGIC + bytes((FORMAT,)) + _encode((vcid, rows))
+    made = structs.replace(
+        old[-1],
+        token=token,
+        at=at,
+        size_bytes=len(index) + size_bytes,
+        index_bytes=len(index),
+        digest=xxh3_64_intdigest(index),
+        first_offset=old[0].first_offset,
+        first_seq=old[0].first_seq,
+        first_tick=old[0].first_tick,
+        newest_ms=max(map(_NEWEST, rows)),
+        messages=sum(map(_MESSAGES, old)),
+        content_bytes=sum(one.content_bytes for one in old),
+        tombstones_us=max(one.tombstones_us for one in old),
+        has_unreadable=any(one.has_unreadable for one in old),
+    )
+    return made, index
 
 
 def decode_index(data: Buffer, of: Slice, *, where: str = "slice") -> list[BlockInfo]:

@@ -163,4 +163,5 @@ def test_a_few_large_slices_are_left_to_the_next_compaction(compact, size_bytes,
         one = structs.replace(slice_of(meta, token), size_bytes=size_bytes)
         objects = (ArchiveObject(token, 1, 0, size_bytes),)
         log.control(ChangeArchives(objects=objects, extensions=(extension(log, meta, one),)))
-    assert any(merging.merges_of(log.fold, 1, DEFAULTS)) == is_merged
+    runs = merging.runs_without_joins(log.fold, 1, DEFAULTS, 0, lambda _: False)
+    assert any(run.fate is merging.Fate.MERGE for run in runs) == is_merged

@@ -302,7 +302,7 @@ async def test_messages_that_were_trimmed_before_their_round_are_out_of_range():
 
 @on_virtual_time
 async def test_small_slices_are_merged_and_half_dead_objects_rewritten():
-    async with shared_log() as (_, member, producing):
+    async with shared_log(archive_block_bytes=2000) as (_, member, producing):
         fold = member.leader.sequencer.fold
         for number in range(9):
             await producing.put(b"%d" % number)

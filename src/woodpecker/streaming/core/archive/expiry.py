@@ -19,6 +19,7 @@ from woodpecker.streaming.core.values import Position
 
 NOT_HELD = 1 << 62
 SLACK_MAX_US = 10_000_000
+LARGE_SLICE_BYTES = 16 << 20
 GRACE_MAX_S = 60
 
 
@@ -190,13 +191,23 @@ def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
     in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
     archive = fold.archives.of(vcid)
     expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]
-    return archive.content_bytes - sum(one.content_bytes for one in expired) + size_of(in_log)
+    gone_bytes = sum(one.content_bytes for one in expired) or removed_bytes(fold, vcid)
+    return archive.content_bytes - gone_bytes + size_of(in_log)
 
 
 def occupied_bytes(fold: Fold, vcid: int, *, earliest: int) -> int:
     """Like ``stored_bytes``, but also count expired messages that have not been removed yet."""
     in_log = left(fold.kept.get(vcid, ()), earliest)
-    return fold.archives.of(vcid).content_bytes + size_of(in_log)
+    return fold.archives.of(vcid).content_bytes - removed_bytes(fold, vcid) + size_of(in_log)
+
+
+def removed_bytes(fold: Fold, vcid: int) -> int:
+    """Estimate how much of a channel's first slice lies below its start, if that slice is large."""
+    slices = fold.archives.of(vcid).slices
+    if not slices or (first := slices[0]).content_bytes <= LARGE_SLICE_BYTES:
+        return 0
+    removed = first.messages - (first.end_offset - fold.offsets[vcid].start)
+    return first.content_bytes * max(removed, 0) // first.messages
 
 
 def first_tick(fold: Fold, vcid: int) -> int:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum, auto
+from typing import NamedTuple
 
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.records import ArchiveObject, Slice
@@ -18,6 +20,35 @@ LEAST_SLICE_BYTES = 4 << 10
 READABLE_BYTES = 512 << 10
 # Colder storage classes bill an object for at least this long.
 LONG_LIVED_S = 30 * 86_400
+# Parts of ``archive_dead_age_ms``. The second leaves time for a purge before, and a deletion after.
+JOINED_PATIENCE, DEAD_PATIENCE = 1 / 24, 3 / 4
+
+
+class Fate(Enum):
+    """What happens to slices. Those that wait may become due once newer ones have arrived."""
+
+    SETTLED = auto()
+    WAITING = auto()
+    MERGE = auto()
+    JOIN = auto()
+
+
+class Run(NamedTuple):
+    """Adjacent slices with the same fate. A merge or a join makes one slice of them."""
+
+    fate: Fate
+    slices: tuple[Slice, ...]
+
+
+def weight_of(one: Slice) -> int:
+    """Return the size of a slice that counts towards its limits, even if it is compressed."""
+    return max(one.size_bytes, one.content_bytes)
+
+
+def span_us_of(fold: Fold, vcid: int) -> int:
+    """Return the longest time that a merged or joined slice of this channel may cover."""
+    age_s, _ = limits_of(fold, vcid)
+    return 1 << 62 if age_s is None else age_s * 1_000_000 // RETENTION_PARTS
 
 
 def slice_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
@@ -34,62 +65,74 @@ def joined_bytes_of(fold: Fold, vcid: int, settings: StreamSettings) -> int:
     return min(settings.archive_slice_bytes, max(size_bytes // RETENTION_PARTS, least_bytes))
 
 
-def merges_of(fold: Fold, vcid: int, settings: StreamSettings) -> Iterator[tuple[Slice, ...]]:
-    """Yield the runs of adjacent slices that are worth merging. They do not overlap."""
-    archive, (age_s, _) = fold.archives.of(vcid), limits_of(fold, vcid)
+def runs_without_joins(
+    fold: Fold, vcid: int, settings: StreamSettings, first: int, is_damaged: Callable[[Slice], bool]
+) -> Iterator[Run]:
+    """Do the work of ``joining.runs_of`` for a channel whose slices are only merged."""
+    archive, most_us = fold.archives.of(vcid), span_us_of(fold, vcid)
     most_bytes = slice_bytes_of(fold, vcid, settings)
-    most_us = 1 << 62 if age_s is None else age_s * 1_000_000 // RETENTION_PARTS
     # The next compaction may drop these slices, so merging a few large ones is not worth a write.
     if fold.policies.of(vcid).compact and len(archive.slices) <= MOST:
         most_bytes = min(most_bytes, GROWTH * READABLE_BYTES)
     # A compaction would read a slice that is partly clean as if all of it were dirty.
-    border = archive.at_offset(archive.clean_offset)
-    for slices in (archive.slices[:border], archive.slices[border:]):
-        first = 0
-        while first + FEWEST <= len(slices):
-            count = _run_length(slices[first : first + MOST], most_bytes, most_us)
-            if count:
-                yield slices[first : first + count]
-            first += count or 1
+    border = max(first, archive.at_offset(archive.clean_offset))
+    for slices in (archive.slices[first:border], archive.slices[border:]):
+        yield from merges_among(slices, most_bytes, most_us, is_damaged)
 
 
-def _run_length(slices: Sequence[Slice], most_bytes: int, most_us: int) -> int:
-    """Return how many of the first slices to merge, or 0."""
-    total = largest = best = 0
+def merges_among(
+    slices: tuple[Slice, ...], most_bytes: int, most_us: int, must_wait: Callable[[Slice], bool]
+) -> Iterator[Run]:
+    """Divide slices into the runs that are worth merging, and single ones."""
+    first = 0
+    while first < len(slices):
+        run = _first_run(slices[first : first + MOST], most_bytes, most_us, must_wait)
+        yield run
+        first += len(run.slices)
+
+
+def _first_run(
+    slices: tuple[Slice, ...], most_bytes: int, most_us: int, must_wait: Callable[[Slice], bool]
+) -> Run:
+    total, largest, best, fate = 0, 0, 0, Fate.WAITING
     for count, one in enumerate(slices, 1):
-        size_bytes = max(one.size_bytes, one.content_bytes)
+        if must_wait(one):
+            break
+        size_bytes = weight_of(one)
         total, largest = total + size_bytes, max(largest, size_bytes)
         is_too_large = max(total, GROWTH * largest) > most_bytes
         if is_too_large or one.last_tick - slices[0].first_tick > most_us:
+            fate = Fate.SETTLED
             break
         if count >= FEWEST and total >= GROWTH * largest:
             best = count
-    return best
+    return Run(Fate.MERGE, slices[:best]) if best else Run(fate, slices[:1])
 
 
-def is_worth_rewriting(stored: ArchiveObject, now_us: int, settings: StreamSettings) -> bool:
-    """Return whether half of an object is dead, or any of it has been for a long time."""
-    if 2 * stored.used_bytes <= stored.size_bytes:
-        return True
-    return 0 < stored.dead_tick <= now_us - settings.archive_dead_age_ms * 1000
-
-
-def is_long_lived(
-    fold: Fold, slices: Sequence[tuple[int, Slice]], settings: StreamSettings
+def is_worth_rewriting(
+    stored: ArchiveObject, now_us: int, settings: StreamSettings, joined_bytes: int = 0
 ) -> bool:
-    """Return whether most of a new object is expected to stay, given its slices and their vcids."""
-    staying = sum(one.size_bytes for vcid, one in slices if _stays(fold, vcid, one, settings))
-    return 2 * staying > sum(one.size_bytes for _, one in slices)
+    """Return whether half of an object is dead, or any of it has been for a long time.
+
+    Args:
+        joined_bytes: what has died through joins. It counts only after a while, because the other
+            slices will probably be joined too.
+    """
+    dead_us, most_us = now_us - stored.dead_tick, settings.archive_dead_age_ms * 1000
+    spared_bytes = joined_bytes if dead_us < JOINED_PATIENCE * most_us else 0
+    if 2 * (stored.used_bytes + spared_bytes) <= stored.size_bytes:
+        return True
+    return stored.dead_tick > 0 and dead_us >= DEAD_PATIENCE * most_us
 
 
-def _stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+def stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
     """Return whether a slice will neither expire by age, nor be compacted or merged, for long."""
     age_s, _ = limits_of(fold, vcid)
     if fold.policies.of(vcid).compact or (age_s is not None and age_s < LONG_LIVED_S):
         return False
     # A merge needs several slices like this one. Together they may be too large, span too much of
     # the retention, or take long to arrive.
-    merged_bytes = FEWEST * max(one.size_bytes, one.content_bytes)
+    merged_bytes = FEWEST * weight_of(one)
     merged_s = FEWEST * (one.last_tick - one.first_tick) / 1e6
     most_s = LONG_LIVED_S if age_s is None else min(LONG_LIVED_S, age_s / RETENTION_PARTS)
     return merged_bytes > slice_bytes_of(fold, vcid, settings) or merged_s > most_s

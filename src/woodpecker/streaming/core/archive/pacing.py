@@ -20,6 +20,8 @@ IDLE_SHARE = 0.8  # the least while no producer is active
 LONGEST_STEP_MS = 4.0
 FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
 MOST_MERGES = 4  # the objects that a node merges at once
+MERGE_READS = 8  # in flight for each of them
+STREAM_BYTES = 40 << 20  # what a streamed object holds in reads and in parts of its upload
 SLOW_UPLOAD_MS = 5_000.0
 # Each log that rounds read from the store has a window of requests in flight. On a store that is at
 # its limit, every write would wait behind all of them [C434].
@@ -32,11 +34,17 @@ class Work(Enum):
     COPYING = auto()
     MERGING = auto()
     COMPACTING = auto()
+    JOINING_OLD = auto()  # never has a debt, so its share stays gentle [C564]
 
 
 # The debts, in objects, between which the share rises, and the share that it reaches. Merging and
 # compaction find a whole interval's work at once, so more debt is normal for them.
-_RISES = {Work.COPYING: (1, 4, 0.9), Work.MERGING: (2, 32, 0.5), Work.COMPACTING: (0.25, 4, 0.5)}
+_RISES: dict[Work, tuple[float, float, float]] = {
+    Work.COPYING: (1, 4, 0.9),
+    Work.MERGING: (4, 64, 0.5),
+    Work.COMPACTING: (0.25, 4, 0.5),
+    Work.JOINING_OLD: (0, 1, GENTLE_SHARE),
+}
 
 
 class Allowance(Struct, frozen=True):
@@ -74,6 +82,17 @@ def most_uploads(settings: StreamSettings) -> int:
     most_bytes = min(settings.tail_bytes // 2, part_bytes(settings.budget_bytes, Purpose.ARCHIVING))
     fitting = most_bytes // settings.archive_object_bytes
     return min(max(fitting, FEWEST_UPLOADS), MOST_UPLOADS)
+
+
+def stream_bytes(settings: StreamSettings) -> int:
+    """Return what a streamed object reserves."""
+    return min(STREAM_BYTES, max(part_bytes(settings.budget_bytes, Purpose.TIDYING) // 2, 1))
+
+
+def most_streams(settings: StreamSettings) -> int:
+    """Return how many objects a node streams at once. They take long, so they get half the part."""
+    fitting = part_bytes(settings.budget_bytes, Purpose.TIDYING) // 2 // STREAM_BYTES
+    return min(max(fitting, 1), MOST_MERGES)
 
 
 def uploads_after(uploads: int, took_ms: float) -> int:

@@ -5,7 +5,10 @@ falls gradually to just below the speed of copying, and rises again as the debt 
 heaviest topics are held to it.
 
 The size of the debt never matters beyond that, so an old backlog only has to shrink. What waits for
-an open transaction is not due, and so is no debt. Neither merging nor compaction slows anybody.
+an open transaction is not due, and so is no debt.
+
+[C564] Merging takes the place of copying in this rule while it leaves very many fresh slices undone,
+and more with every pass. Neither old slices nor compaction slow anybody.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.settings import StreamSettings
 
 LARGE_DEBT_OBJECTS = 8
+MOST_OVERDUE_SLICES = 300_000
 BURST_MS = 60_000.0
 # If no round has got through for this long, the store is unreachable or full, or the log is
 # damaged. Slowing producers would help with none of that.
@@ -40,6 +44,7 @@ class Progress:
         debt_bytes: what is due for copying now.
         stuck_ms: for how long something has been due without any round getting through.
         has_delayed: whether the limit made a producer wait.
+        merged_bytes: what was merged and joined, or None unless merging is behind.
     """
 
     passed_ms: float
@@ -48,6 +53,7 @@ class Progress:
     debt_bytes: int
     stuck_ms: float = 0.0
     has_delayed: bool = False
+    merged_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,6 +72,11 @@ class Slowing:
     unfelt_ms: float = 0.0
 
 
+def is_merging_behind(before: int, overdue: int) -> bool:
+    """Decide from the due slices that the last two passes of merging had no time for [C564]."""
+    return MOST_OVERDUE_SLICES < before < overdue
+
+
 def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
     """Return the next state [C433]."""
     if seen.stuck_ms >= STUCK_MS or not settings.slow_producers:
@@ -73,6 +84,8 @@ def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
     written = _average(state.written_bytes_s, seen.written_bytes, seen.passed_ms)
     copied = _average(state.copied_bytes_s, seen.copied_bytes, seen.passed_ms)
     fullness = min(seen.debt_bytes / (LARGE_DEBT_OBJECTS * settings.archive_object_bytes), 1.0)
+    if seen.merged_bytes is not None and fullness < 1:
+        copied, fullness = _average(state.copied_bytes_s, seen.merged_bytes, seen.passed_ms), 1.0
     newest = seen.written_bytes * 1000 / seen.passed_ms
     is_losing = fullness == 1 and min(written, newest) > REPAYING * copied
     losing_ms = state.losing_ms + seen.passed_ms * is_losing if fullness == 1 else 0.0

@@ -20,9 +20,8 @@ from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged, hold_of
-from woodpecker.streaming.node.archive.merging import in_portions
 from woodpecker.streaming.node.archive.pace import ArchivePace
-from woodpecker.streaming.node.archive.store import NewObject
+from woodpecker.streaming.node.archive.store import NewObject, in_portions
 from woodpecker.streaming.node.leader import PchannelLeader
 
 CHANNELS_A_TURN = 50

@@ -32,12 +32,18 @@ class DamagedSlices:
                 self._name, vcid, error,
             )  # fmt: skip
 
+    def has(self, one: Slice) -> bool:
+        """Return whether a slice should be left alone for now."""
+        found = self._found.get(one.place) if self._found else None
+        return found is not None and self._runtime.monotonic_ms() < found[1]
+
     def any_of(self, slices: Iterable[Slice]) -> bool:
         """Return whether one of these slices should be left alone for now."""
-        now_ms, found = self._runtime.monotonic_ms(), self._found
-        return bool(found) and any(
-            one.place in found and now_ms < found[one.place][1] for one in slices
-        )
+        return bool(self._found) and any(map(self.has, slices))
+
+    def has_any(self, vcid: int) -> bool:
+        """Return whether a channel has a slice that will be tried again."""
+        return any(own == vcid for own, _ in self._found.values())
 
     def count(self) -> int:
         """Return their number, after forgetting those that are gone or have not failed again."""

@@ -38,6 +38,8 @@ class ArchiveFigures:
         merging, compacting: what their last passes have found to do, and have not done.
         rounds: the number of rounds that have gathered their messages and are not recorded yet.
         copied_bytes: the messages that this leader's recorded rounds have read.
+        merged_bytes, is_merging_behind: what it has merged, and whether that is too little [C564].
+        unsettled_slices, old_slices: those that await a merge or join, and the backlog of old ones.
         slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
     """
 
@@ -47,6 +49,8 @@ class ArchiveFigures:
         self.copying = Debt(budget, Work.COPYING)
         self.merging, self.compacting = Debt(budget, Work.MERGING), Debt(budget, Work.COMPACTING)
         self.rounds = self.copied_bytes = self.slowed_bytes_s = 0
+        self.merged_bytes, self.is_merging_behind = 0, False
+        self.unsettled_slices = self.old_slices = 0
         self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
         self.slices = 0

@@ -1,132 +1,213 @@
-"""Merges small slices, and moves the live slices out of objects that are largely dead."""
+"""Merges and joins slices, purges trimmed ones, and moves those of objects that are largely dead."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Protocol, TypeVar
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from itertools import groupby
+from operator import attrgetter
 
-from msgspec import structs
-
-from woodpecker.errors import Corrupt
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.observability import names
-from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
-from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.codec.slices import BlockCopier, joined_slice, stored_blocks
+from woodpecker.streaming.core.archive import pacing, slowing
+from woodpecker.streaming.core.archive.joining import will_be_settled
+from woodpecker.streaming.core.archive.merging import sharing_objects
 from woodpecker.streaming.core.archive.pacing import Work
-from woodpecker.streaming.core.archive.records import Replacement, Slice
+from woodpecker.streaming.core.archive.records import Replacement
 from woodpecker.streaming.core.memory import Purpose
+from woodpecker.streaming.node.archive.joining import Abandoned, Join
+from woodpecker.streaming.node.archive.merge_planner import STEP_SLICES, Job, MergePlanner
 from woodpecker.streaming.node.archive.pace import ArchivePace
-from woodpecker.streaming.node.archive.store import NewObject
+from woodpecker.streaming.node.archive.purging import Purges
+from woodpecker.streaming.node.archive.store import STEP_BYTES, NewObject, in_portions
 from woodpecker.streaming.node.leader import PchannelLeader
 
-
-@dataclass(frozen=True, slots=True)
-class _Job:
-    """Adjacent slices that become one. A single slice is moved unchanged."""
-
-    vcid: int
-    old: tuple[Slice, ...]
-
-    @property
-    def size_bytes(self) -> int:
-        return sum(one.size_bytes for one in self.old)
-
-
-def _size_class(job: _Job) -> int:
-    """Order jobs so that small slices come first, which gain most for the least work.
-
-    The classes are wide, so that the slices of one object still tend to be read together.
-    """
-    return (job.size_bytes // len(job.old)).bit_length() // 4
+MOST_JOBS = 20_000  # of one kind in a pass, so that sorting them is a short step
+BLOCK_COST_BYTES = 4 << 10  # a block takes as long as so many bytes, however small it is
 
 
 class Merger:
-    """Carries out the rules of ``core/archive/merging.py`` for one leader."""
+    """Rewrites the slices of either the compacted channels of one leader, or the others.
+
+    The kinds of work take turns, so no two jobs have the same slice. Each kind begins jobs for at
+    most an interval, so that its backlog does not hold up the others.
+    """
 
     def __init__(self, leader: PchannelLeader, *, compacted: bool) -> None:
         self._leader = leader
         self._compacted = compacted
-        self._pace = ArchivePace(leader.runtime, leader.context.archive_budget, Work.MERGING)
-        # For each channel, the slices in which nothing was left to merge.
-        self._settled: dict[int, tuple[Slice, ...]] = {}
+        self._budget = leader.context.archive_budget
+        self._figures = leader.archive.figures
+        self._planner = MergePlanner(leader, compacted=compacted)
+        self._purges = Purges(leader)
+        # The old slices and the new object are in memory together. Larger objects are streamed.
+        self._built_bytes = leader.settings.archive_object_bytes // 2
+        self._is_first_pass = True
+        self._overdue_slices = 0
+        # These are this merger's parts of the figures.
+        self._debt_bytes = self._unsettled_slices = 0
 
     async def run(self) -> None:
-        """Merge and rewrite whatever is due. Raises: WoodpeckerError: try again later."""
-        await self._carry_out(await self._merges(), other_debt_bytes=0)
-        left_bytes = self._leader.archive.figures.merging.size_bytes
-        await self._carry_out(await self._moves(), other_debt_bytes=left_bytes)
+        """Do whatever is due. Raises: WoodpeckerError: try again later."""
+        errors = []
+        # Joins that keep failing must not keep removed messages in the store.
+        for step in (self._merge, self._purge, self._move, self._join_old):
+            try:
+                await step()
+            except WoodpeckerError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
 
-    def _is_own(self, vcid: int) -> bool:
-        return self._leader.sequencer.fold.policies.of(vcid).compact == self._compacted
+    async def _merge(self) -> None:
+        planner, before, overdue = self._planner, self._overdue_slices, 0
+        try:
+            jobs = await planner.fresh_jobs()
+            self._add_unsettled(planner.unsettled_slices - self._unsettled_slices)
+            self._add_debt(-self._debt_bytes)
+            left = await self._carry_out(jobs)
+            overdue = sum(len(job.old) for job in left if not self._is_old(job))
+        finally:
+            self._overdue_slices = overdue
+            if not self._compacted:
+                self._figures.is_merging_behind = slowing.is_merging_behind(before, overdue)
 
-    async def _merges(self) -> list[_Job]:
-        fold, jobs, settled = self._leader.sequencer.fold, [], {}
-        self._pace.start()
-        for vcid, archive in list(fold.archives.items()):
-            found = []
-            if self._settled.get(vcid) is not archive.slices:
-                found = [_Job(vcid, old) for old in merges_of(fold, vcid, self._leader.settings)]
-                await self._pace.rest()
-            if not found:
-                settled[vcid] = archive.slices
-            jobs += found
-        self._settled = settled
-        return jobs
+    async def _move(self) -> None:
+        await self._carry_out(await self._planner.moves())
 
-    async def _moves(self) -> list[_Job]:
-        leader, fold = self._leader, self._leader.sequencer.fold
-        now_us = leader.sequencer.clock_us
-        due = {
-            token
-            for token, stored in fold.archive_objects.items()
-            if stored.dead_tick and is_worth_rewriting(stored, now_us, leader.settings)
-        }
-        jobs: list[_Job] = []
-        self._pace.start()
-        for vcid, archive in list(fold.archives.items()) if due else ():
-            jobs += [_Job(vcid, (one,)) for one in archive.slices if one.token in due]
-            await self._pace.rest()
-        return jobs
-
-    async def _carry_out(self, jobs: list[_Job], *, other_debt_bytes: int) -> None:
-        """Work for at most an interval, so that a backlog does not hold up the other tidying."""
-        leader, debt = self._leader, self._leader.archive.figures.merging
+    async def _purge(self) -> None:
+        leader, fold, pace = self._leader, self._leader.sequencer.fold, self._pace(Work.MERGING)
+        is_inherited, self._is_first_pass = self._is_first_pass, False
         until_ms = leader.runtime.monotonic_ms() + leader.settings.archive_interval_ms
-        portions = sorted(self._portions(jobs), key=lambda some: _size_class(some[0]))
-        debt.set(other_debt_bytes + sum(job.size_bytes for some in portions for job in some))
-        for some in portions:
-            size_bytes = sum(job.size_bytes for job in some)
-            async with (
-                leader.context.archive_budget.merging,
-                leader.context.budget.memory.reserve(Purpose.TIDYING, 2 * size_bytes),
-            ):
-                await self._write_object(some)
-            debt.pay(size_bytes)
-            if leader.runtime.monotonic_ms() >= until_ms:
-                return
+        self._purges.forget_deleted()
+        for number, vcid in enumerate(self._planner.channels(), 1):
+            start = self._purges.look(vcid, is_inherited=is_inherited)
+            if start is not None and leader.runtime.monotonic_ms() < until_ms:
+                one, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)
+                if not leader.archive.damaged.has(one):
+                    with suppress(Abandoned):
+                        async with self._streaming(one.size_bytes):
+                            await self._purges.purge(vcid, one, start, policy, pace)
+            if number % STEP_SLICES == 0:
+                await leader.runtime.sleep_ms(0)
 
-    def _portions(self, jobs: list[_Job]) -> Iterator[list[_Job]]:
-        """Group the jobs by the objects that they will write."""
+    async def _join_old(self) -> None:
+        """Work on the backlog, one object at a time in the whole node [C564]."""
+        planner, runtime, budget = self._planner, self._leader.runtime, self._budget
+        if not planner.backlog:
+            return
+        self._figures.old_slices = sum(one.slices for one in planner.backlog.values())
+        if budget.joining_old.locked():
+            return
+        began_ms, interval_ms = runtime.monotonic_ms(), self._leader.settings.archive_interval_ms
+        async with budget.joining_old:
+            # In the order of time, the slices that share an object leave it at about the same time.
+            for old in sorted(planner.backlog.values(), key=attrgetter("last_tick"), reverse=True):
+                for job in planner.old_jobs(old):
+                    if not await self._has_room([job]):
+                        return
+                    if not await self._write([job], Work.JOINING_OLD):
+                        planner.look_again(job.vcid)
+                del planner.backlog[old.vcid, old.first_offset]
+                self._figures.old_slices -= old.slices
+                await runtime.sleep_ms(0)
+                now_ms = runtime.monotonic_ms()
+                share = budget.allowance(Work.JOINING_OLD, now_ms).share
+                if self._debt_bytes or now_ms - began_ms >= share * interval_ms:
+                    return
+
+    async def _carry_out(self, jobs: list[Job]) -> list[Job]:
+        """Do jobs, and return those for which there was no time."""
         leader = self._leader
-        by_vcid: dict[int, list[_Job]] = {}
+        until_ms = leader.runtime.monotonic_ms() + leader.settings.archive_interval_ms
+        self._add_debt(sum(job.size_bytes for job in jobs))
+        jobs.sort(key=attrgetter("turn"))
+        left = jobs[MOST_JOBS:]
+
+        async def write(some: list[Job]) -> None:
+            if leader.runtime.monotonic_ms() >= until_ms:
+                left.extend(some)
+            elif await self._has_room(some):
+                done = await self._write(some, Work.MERGING)
+                self._add_debt(-sum(job.size_bytes for job in some))
+                self._add_unsettled(-sum(len(job.old) - 1 for job in done))
+                self._figures.merged_bytes += sum(job.size_bytes for job in done)
+
+        portions = sorted(self._portions(jobs[:MOST_JOBS]), key=lambda some: self._rank(some[0]))
+        await in_pool(write, portions, pacing.MOST_MERGES)
+        return left
+
+    def _is_old(self, job: Job) -> bool:
+        return job.old[-1].last_tick <= self._planner.since_tick
+
+    def _rank(self, job: Job) -> tuple[bool, bool, int]:
+        """Put fresh slices first, and among them the small ones, which gain most for their work.
+
+        Jobs with the same turn tend to have their slices side by side, and so share their reads.
+        """
+        return self._is_old(job), job.is_join, job.turn
+
+    def _portions(self, jobs: list[Job]) -> Iterator[list[Job]]:
+        """Group the jobs by the objects that they will write."""
+        fold, settings = self._leader.sequencer.fold, self._leader.settings
+        by_vcid: dict[int, list[Job]] = {}
         sizes: Counter[int] = Counter()
         for job in jobs:
-            if self._is_own(job.vcid) and not leader.archive.damaged.any_of(job.old):
-                by_vcid.setdefault(job.vcid, []).append(job)
-                sizes[job.vcid] += job.size_bytes
-        fold, settings = leader.sequencer.fold, leader.settings
-        for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
-            shared = sorted((job for vcid in vcids for job in by_vcid[vcid]), key=_size_class)
-            # The old slices and the new object are in memory together.
-            yield from in_portions(shared, settings.archive_object_bytes // 2)
+            by_vcid.setdefault(job.vcid, []).append(job)
+            sizes[job.vcid] += job.size_bytes
 
-    async def _write_object(self, jobs: Sequence[_Job]) -> None:
-        store, fold = self._leader.archive, self._leader.sequencer.fold
-        jobs = [job for job in jobs if self._is_own(job.vcid)]
-        policies = {job.vcid: fold.policies.of(job.vcid) for job in jobs}
+        def kind(job: Job) -> tuple[bool, bool]:
+            # A settled slice would have to move when its neighbours are joined.
+            return job.is_join, will_be_settled(fold, job.vcid, job.old, settings)
+
+        for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
+            shared = sorted((job for vcid in vcids for job in by_vcid[vcid]), key=self._rank)
+            for _, alike in groupby(sorted(shared, key=kind), kind):
+                yield from in_portions(list(alike), self._built_bytes)
+
+    async def _has_room(self, jobs: Sequence[Job]) -> bool:
+        """Return False if these are joins, and the disk is too full for work that frees nothing."""
+        size_bytes = sum(job.size_bytes for job in jobs)
+        if not jobs[0].is_join or await self._leader.archive.has_spare_room(size_bytes):
+            return True
+        # The objects that wait for these joins would take up the disk in vain.
+        self._planner.joined_bytes.clear()
+        return False
+
+    async def _write(self, jobs: Sequence[Job], work: Work) -> Sequence[Job]:
+        """Write one object, and return the jobs that were recorded."""
+        leader, pace, job = self._leader, self._pace(work), jobs[0]
+        size_bytes = sum(one.size_bytes for one in jobs)
+        if size_bytes > self._built_bytes and not job.is_merge:
+            try:
+                async with self._streaming(size_bytes):
+                    await Join(leader, pace, job.vcid, job.old, job.policy).run()
+            except Abandoned:
+                return ()
+        else:
+            memory = leader.context.budget.memory
+            async with self._budget.merging, memory.reserve(Purpose.TIDYING, 2 * size_bytes):
+                jobs = await self._build(jobs, pace)
+        for one in (one for job in jobs if job.is_join for one in job.old):
+            self._planner.joined_bytes[one.token] += one.size_bytes
+        if merged := sum(len(job.old) for job in jobs if len(job.old) > 1):
+            leader.counts.add(names.Counter.STREAM_ARCHIVE_MERGED, merged)
+        return jobs
+
+    @asynccontextmanager
+    async def _streaming(self, size_bytes: int) -> AsyncIterator[None]:
+        memory = self._leader.context.budget.memory
+        held_bytes = min(3 * size_bytes, pacing.stream_bytes(self._leader.settings))
+        async with self._budget.streaming, memory.reserve(Purpose.TIDYING, held_bytes):
+            yield
+
+    async def _build(self, jobs: Sequence[Job], pace: ArchivePace) -> list[Job]:
+        store = self._leader.archive
         found = await store.read_many([one for job in jobs for one in job.old])
-        self._pace.start()
+        pace.start()
         with store.new_object() as new:
             changes = []
             for job in jobs:
@@ -135,59 +216,51 @@ class Merger:
                     # This ignores a slice that has expired meanwhile.
                     store.damaged.add(job.vcid, one.place, f"{store.where(one)} is missing")
                 if not missing:
-                    changes += await self._replacement(job, found, new)
+                    changes += await self._replacement(job, found, new, pace)
             found.clear()
-            await store.write(new, self._pace)
-            store.replace(changes, [new], policies)
-        if merged := sum(len(one.old) for one in changes if len(one.old) > 1):
-            self._leader.counts.add(names.Counter.STREAM_ARCHIVE_MERGED, merged)
+            await store.write(new, pace)
+            admitted = store.replace(changes, [new], {job.vcid: job.policy for job in jobs})
+        places = {one.old[0] for one in admitted}
+        return [job for job in jobs if job.old[0].place in places]
 
     async def _replacement(
-        self, job: _Job, found: Mapping[tuple[int, int], memoryview], new: NewObject
+        self,
+        job: Job,
+        found: Mapping[tuple[int, int], memoryview],
+        new: NewObject,
+        pace: ArchivePace,
     ) -> list[Replacement]:
-        store = self._leader.archive
-        writer = store.new_slice(job.vcid)
+        store, step_bytes = self._leader.archive, 0
+        block_bytes = self._leader.settings.archive_block_bytes if job.is_merge else 0
+        copier = BlockCopier(block_bytes, store.compression)
         for one in job.old:
             where = store.where(one)
             try:
                 for block, data in stored_blocks(found[one.place], one, where=where):
-                    if len(job.old) == 1:
-                        check_block(data, block, where=where)
-                    else:
-                        for entry in decode_block(data, block, where=where):
-                            writer.add(entry)
-                    await self._pace.rest()
+                    copier.add(data, block, where=where)
+                    step_bytes += block.raw_bytes + BLOCK_COST_BYTES
+                    if step_bytes >= STEP_BYTES:
+                        step_bytes = 0
+                        await pace.rest()
             except Corrupt as error:
                 store.damaged.add(job.vcid, one.place, error)
                 return []
         if len(job.old) == 1:
             made = new.add_copy(job.vcid, job.old[0], found[job.old[0].place])
         else:
-            made = structs.replace(
-                new.add(writer),
-                tombstones_us=max(one.tombstones_us for one in job.old),
-                has_unreadable=any(one.has_unreadable for one in job.old),
-            )
+            rows, parts = copier.finish()
+            made, index = joined_slice(job.vcid, job.old, rows, new.token, new.size_bytes)
+            new.add_made(job.vcid, made, [index, *parts])
+        await pace.rest()
         return [Replacement(job.vcid, tuple(one.place for one in job.old), (made,))]
 
+    def _pace(self, work: Work) -> ArchivePace:
+        return ArchivePace(self._leader.runtime, self._budget, work)
 
-class _Sized(Protocol):
-    @property
-    def size_bytes(self) -> int: ...
+    def _add_debt(self, size_bytes: int) -> None:
+        self._debt_bytes += size_bytes
+        self._figures.merging.set(self._figures.merging.size_bytes + size_bytes)
 
-
-Sized = TypeVar("Sized", bound=_Sized)
-
-
-def in_portions(jobs: Sequence[Sized], most_bytes: int) -> Iterator[list[Sized]]:
-    """Group consecutive jobs up to a size. A larger job is a portion of its own."""
-    portion: list[Sized] = []
-    size_bytes = 0
-    for job in jobs:
-        if portion and size_bytes + job.size_bytes > most_bytes:
-            yield portion
-            portion, size_bytes = [], 0
-        portion.append(job)
-        size_bytes += job.size_bytes
-    if portion:
-        yield portion
+    def _add_unsettled(self, slices: int) -> None:
+        self._unsettled_slices += slices
+        self._figures.unsettled_slices += slices

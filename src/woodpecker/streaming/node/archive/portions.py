@@ -41,7 +41,8 @@ class Portions:
         fold, settings = self._fold, self._leader.settings
         # Timers may fire a moment early, which must not cost a whole interval.
         now_ms = self._leader.runtime.monotonic_ms() + settings.archive_interval_ms / 10
-        if fold.uncopied and now_ms >= self._noted_ms + timing.round_interval_ms(fold, settings):
+        slices = self._leader.archive.figures.unsettled_slices
+        if fold.uncopied and now_ms >= self._noted_ms + timing.round_interval_ms(slices, settings):
             self._note()
         self._take_due(now_ms)
 

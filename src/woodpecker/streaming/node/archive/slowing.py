@@ -27,10 +27,13 @@ class SlowedTopics:
         self._state = Slowing()
         self._accounts: dict[str, Account] = {}  # by topic
         self._looked_ms, self._copied_bytes = leader.runtime.monotonic_ms(), 0
+        self._merged_bytes = 0
 
     def look(self) -> None:
         """Adjust the rates. Call this once a second, after ``Counts.tell``."""
         leader, figures, now_ms = self._leader, self._figures, self._leader.runtime.monotonic_ms()
+        merged_bytes = figures.merged_bytes - self._merged_bytes
+        self._merged_bytes = figures.merged_bytes
         if not (leader.counts.received_bytes or figures.copying.size_bytes or self._is_active):
             self._looked_ms, self._copied_bytes = now_ms, figures.copied_bytes
             return
@@ -41,6 +44,7 @@ class SlowedTopics:
             debt_bytes=figures.copying.size_bytes,
             stuck_ms=figures.stuck_ms,
             has_delayed=bool(self._delayed_since(self._looked_ms)),
+            merged_bytes=merged_bytes if figures.is_merging_behind else None,
         )
         self._looked_ms, self._copied_bytes = now_ms, figures.copied_bytes
         self._state = slowing.step(self._state, seen, leader.settings)

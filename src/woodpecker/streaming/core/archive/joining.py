@@ -1,0 +1,225 @@
+"""Which slices of a channel are joined, which are merged, and which stay as they are.
+
+[C560] From feature level 9 on, slices of at least a block are *joined*: their blocks are copied
+unchanged behind a new index. A slice that is half full, by size or by time, is *settled*, and is
+never joined again. Compacted channels are only merged.
+
+[C561] Each channel has a goal of its own, between half full and full, so channels that fill at the
+same rate become due at different times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterator, Sequence
+from itertools import takewhile
+
+from woodpecker.streaming.core.archive import merging
+from woodpecker.streaming.core.archive.expiry import limits_of
+from woodpecker.streaming.core.archive.merging import Fate, Run, weight_of
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.features import JOINS
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.settings import StreamSettings
+
+# A log's channels together wait with about this many similar slices before they join them.
+WAITING_SLICES = 65_536
+FEWEST_PARTS, MOST_PARTS = 32, 2_048
+# Fewer slices are joined only if they reach ``archive_slice_bytes``.
+WORTHWHILE_PARTS = 4
+MOST_INDEX_BYTES = 768 << 10  # a reader of one message fetches the whole index
+SOON_S = 7 * 86_400
+# The token of an object has this bit if its storage class was chosen with joins in mind.
+JOINS_BIT = 1 << 63
+_GOLDEN_RATIO = 0.6180339887
+
+
+def goal_of(vcid: int) -> float:
+    """Return a number from 0.5 to 1. Those of consecutive channels are spread evenly [C561]."""
+    return 0.5 + vcid * _GOLDEN_RATIO % 1 / 2
+
+
+def is_joined(fold: Fold, vcid: int, settings: StreamSettings) -> bool:
+    """Return whether a channel's larger slices are joined [C560]."""
+    return (
+        fold.features >= JOINS
+        and not fold.policies.of(vcid).compact
+        and merging.joined_bytes_of(fold, vcid, settings) > 2 * settings.archive_block_bytes
+    )
+
+
+def may_be_joined(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+    """Return whether a join may still rewrite the bytes of a slice."""
+    return is_joined(fold, vcid, settings) and not _is_half_full(
+        one, merging.joined_bytes_of(fold, vcid, settings), merging.span_us_of(fold, vcid)
+    )
+
+
+def will_be_settled(fold: Fold, vcid: int, old: Sequence[Slice], settings: StreamSettings) -> bool:
+    """Return whether adjacent slices of a channel with joins will be half full together."""
+    return is_joined(fold, vcid, settings) and (
+        2 * sum(map(weight_of, old)) >= merging.joined_bytes_of(fold, vcid, settings)
+        or 2 * (old[-1].last_tick - old[0].first_tick) >= merging.span_us_of(fold, vcid)
+    )
+
+
+def is_long_lived(
+    fold: Fold, slices: Sequence[tuple[int, Slice]], settings: StreamSettings
+) -> bool:
+    """Return whether most of a new object is expected to stay, given its slices and their vcids."""
+    if any(may_be_joined(fold, vcid, one, settings) for vcid, one in slices):
+        return False
+    staying = sum(
+        one.size_bytes for vcid, one in slices if merging.stays(fold, vcid, one, settings)
+    )
+    return 2 * staying > sum(one.size_bytes for _, one in slices)
+
+
+def runs_of(
+    fold: Fold,
+    vcid: int,
+    settings: StreamSettings,
+    now_us: int = 0,
+    first: int = 0,
+    *,
+    is_damaged: Callable[[Slice], bool] = lambda _: False,
+    cold_storages: Container[int] = (),
+) -> Iterator[Run]:
+    """Divide a channel's slices into runs, in order. Each run takes a bounded time to find.
+
+    The caller may pause between runs. They then describe the archive as it was at the beginning.
+
+    Args:
+        first: the number of slices to skip, because they are known to be settled.
+        cold_storages: those in which long-lived objects get a storage class.
+    """
+    if not is_joined(fold, vcid, settings):
+        return merging.runs_without_joins(fold, vcid, settings, first, is_damaged)
+    return _Channel(fold, vcid, settings, now_us, is_damaged, cold_storages).runs(first)
+
+
+def _is_half_full(one: Slice, full_bytes: int, span_us: int) -> bool:
+    return (
+        2 * weight_of(one) >= full_bytes
+        or 2 * (one.last_tick - one.first_tick) >= span_us
+        or 2 * one.index_bytes >= MOST_INDEX_BYTES
+    )
+
+
+class _Channel:
+    """Plans one channel. A *group* is a row of slices that will end up in one settled slice."""
+
+    def __init__(
+        self,
+        fold: Fold,
+        vcid: int,
+        settings: StreamSettings,
+        now_us: int,
+        is_damaged: Callable[[Slice], bool],
+        cold_storages: Container[int],
+    ) -> None:
+        self._fold, self._vcid, self._settings, self._now_us = fold, vcid, settings, now_us
+        self._is_damaged, self._cold_storages = is_damaged, cold_storages
+        self._archive = fold.archives.of(vcid)
+        self._full_bytes = merging.joined_bytes_of(fold, vcid, settings)
+        self._span_us = merging.span_us_of(fold, vcid)
+
+    def runs(self, first: int) -> Iterator[Run]:
+        slices = self._archive.slices
+        while first < len(slices):
+            if self._is_left_alone(one := slices[first]):
+                yield Run(Fate.WAITING if self._is_damaged(one) else Fate.SETTLED, (one,))
+                first += 1
+                continue
+            count, is_complete = self._group_length(slices[first : first + MOST_PARTS])
+            group = slices[first : first + count]
+            yield from self._complete(group) if is_complete else self._growing(group)
+            first += count
+
+    def _is_left_alone(self, one: Slice) -> bool:
+        if _is_half_full(one, self._full_bytes, self._span_us) or self._is_damaged(one):
+            return True
+        if one.token & JOINS_BIT or not self._cold_storages:
+            return False
+        stored = self._fold.archive_objects.get(one.token)
+        # An ancestor's storages have other numbers, and are taken to have a class as well.
+        is_cold = stored is None or bool(stored.stored_in) or stored.storage in self._cold_storages
+        return is_cold and merging.stays(self._fold, self._vcid, one, self._settings)
+
+    def _group_length(self, slices: Sequence[Slice]) -> tuple[int, bool]:
+        """Return how many of the first slices form a group, and whether it can get no more."""
+        total, index_bytes, goal = 0, 0, goal_of(self._vcid)
+        for count, one in enumerate(slices):
+            total, index_bytes = total + weight_of(one), index_bytes + one.index_bytes
+            span_us = one.last_tick - slices[0].first_tick
+            is_over = total > self._full_bytes or span_us > self._span_us
+            if count and (is_over or index_bytes > MOST_INDEX_BYTES or self._is_left_alone(one)):
+                return count, True
+            if total >= goal * self._full_bytes or span_us >= goal * self._span_us:
+                return count + 1, True
+        return len(slices), len(slices) == MOST_PARTS
+
+    def _complete(self, group: tuple[Slice, ...]) -> list[Run]:
+        total, settings = sum(map(weight_of, group)), self._settings
+        # Small blocks would make the index large, so they are merged first.
+        is_fine = 2 * total < len(group) * settings.archive_block_bytes
+        if is_fine:
+            runs = self._merges(group)
+            if any(run.fate is Fate.MERGE for run in runs):
+                return runs
+        is_worthwhile = (
+            len(group) >= (merging.MOST if is_fine else WORTHWHILE_PARTS)
+            or 2 * total >= settings.archive_slice_bytes
+        )
+        is_due = is_worthwhile and not self._expires_soon(group)
+        return [Run(Fate.JOIN if is_due else Fate.SETTLED, group)]
+
+    def _growing(self, group: tuple[Slice, ...]) -> list[Run]:
+        runs = self._merges(group)
+        unmerged = [*takewhile(lambda run: run.fate is not Fate.MERGE, runs)]
+        end = border = sum(len(run.slices) for run in unmerged)
+        while end and weight_of(group[end - 1]) < self._settings.archive_block_bytes:
+            end -= 1
+        begin = end - self._similar_at_end(group[:end])
+        if begin == end or self._expires_soon(group[begin:end]):
+            return runs
+        found = (
+            Run(Fate.WAITING, group[:begin]),
+            Run(Fate.JOIN, group[begin:end]),
+            Run(Fate.WAITING, group[end:border]),
+        )
+        return [run for run in found if run.slices] + runs[len(unmerged) :]
+
+    def _merges(self, group: tuple[Slice, ...]) -> list[Run]:
+        block_bytes = self._settings.archive_block_bytes
+        if sum(weight_of(one) < block_bytes for one in group) < merging.FEWEST:
+            return [Run(Fate.WAITING, group)]
+        most_bytes = merging.slice_bytes_of(self._fold, self._vcid, self._settings)
+        runs = merging.merges_among(
+            group, most_bytes, self._span_us, lambda one: weight_of(one) >= block_bytes
+        )
+        return [run if run.fate is Fate.MERGE else Run(Fate.WAITING, run.slices) for run in runs]
+
+    def _similar_at_end(self, slices: Sequence[Slice]) -> int:
+        """Return how many of the last slices to join early because they are so many, or 0."""
+        usual = WAITING_SLICES // max(len(self._fold.archives), 1)
+        parts = min(max(usual, FEWEST_PARTS), MOST_PARTS) * 1.5 * goal_of(self._vcid)
+        total = largest = best = 0
+        for count, one in enumerate(reversed(slices) if len(slices) >= parts else (), 1):
+            total, largest = total + weight_of(one), max(largest, weight_of(one))
+            # Every part grows many times over, which limits how often a byte is rewritten.
+            if count >= parts and 4 * total >= parts * largest:
+                best = count
+        return best
+
+    def _expires_soon(self, group: Sequence[Slice]) -> bool:
+        age_s, size_bytes = limits_of(self._fold, self._vcid)
+        if age_s is not None:
+            left_s = age_s - (self._now_us - group[0].last_tick) / 1e6
+            if left_s < min(age_s / 2, SOON_S):
+                return True
+        if size_bytes is None:
+            return False
+        offsets = group[-1].end_offset - group[0].first_offset
+        newer = self._archive.end_offset - group[-1].end_offset
+        newer_bytes = sum(one.content_bytes for one in group) * newer // max(offsets, 1)
+        return 4 * min(newer_bytes, self._archive.content_bytes) > 3 * size_bytes
