@@ -122,6 +122,14 @@ async def load(changes, config, native, http):
     return sizes
 
 
+def print_cpu(pid, seconds):
+    """Shows whether the server was slow, or the machine was busy with something else."""
+    path = Path(f"/proc/{pid}/schedstat")
+    if path.exists():
+        ran, waited, _ = (int(word) / 1e9 / seconds for word in path.read_text().split())
+        print(f"the server ran for {ran:.0%} of the time, and waited for a core for {waited:.0%}")
+
+
 def read_table(config):
     consumer = Consumer(config | {"group.id": "check", "enable.partition.eof": True})
     consumer.assign([TopicPartition(TOPIC, one, OFFSET_BEGINNING) for one in range(PARTITIONS)])
@@ -171,11 +179,12 @@ def main():
     with TemporaryDirectory() as folder:
         argv = [*COMMAND, "up", "--store", Path(folder, "store"), "--port", str(port)]
         argv += ["--kafka", kafka, "--http", http]
-        with running(argv, stdout=subprocess.DEVNULL, preexec_fn=end_with_parent):
+        with running(argv, stdout=subprocess.DEVNULL, preexec_fn=end_with_parent) as server:
             admin = AdminClient(config)
             topic = NewTopic(TOPIC, PARTITIONS, 1, config={"cleanup.policy": "compact"})
             admin.create_topics([topic], request_timeout=WAIT_S)[TOPIC].result()
             sizes = asyncio.run(load(changes, config, f"{HOST}:{port}", http))
+            print_cpu(server.pid, changes.options.seconds)
             checks = judge(changes, sizes, read_table(config))
     for text, holds in checks.items():
         print("ok    " if holds else "FAILED", text)
