@@ -27,6 +27,7 @@ from woodpecker.streaming.core.tables.archive import Archive
 
 NEVER = 0  # the time on a slice that holds no tombstone which could be removed
 MARKS_A_KEY = 4
+FEWEST_KEYS = 10_000  # however small the budget is, or compaction would hardly advance
 # Nothing is recorded during the first pass, so a long backlog is divided among several compactions.
 MAPPED_BYTES = 4 << 30
 
@@ -164,7 +165,7 @@ def most_keys(part_bytes: int, slices_bytes: int) -> int:
     It can take hours, so it leaves a quarter of that memory free, with which merging can go on.
     """
     room_bytes = max(part_bytes * 3 // 4 - slices_bytes, part_bytes // 16)
-    return max(1, keys_within(room_bytes - MARKS_A_KEY * keys_within(room_bytes)))
+    return max(FEWEST_KEYS, keys_within(room_bytes - MARKS_A_KEY * keys_within(room_bytes)))
 
 
 def weight_of(content_bytes: int, messages: int) -> int:
