@@ -18,6 +18,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.codec.records import CHECKPOINTS, PCHANNELS
 from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -73,6 +74,12 @@ async def archive_kills(run: Run, kills: int, mode: str) -> None:
                 await strikes.split()
             await strikes.kill()
     await load.finish()
+    await check_what_is_left(run, load, store)
+
+
+async def check_what_is_left(run: Run, load: Load, store: wp.Client) -> None:
+    """Wait until the store has only objects that a log names, and check a finished load again."""
+    records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
     logs = await _logs(records, store)
     await run.until_none(lambda: _unfinished(load, records, store, logs), "I9 is broken", poll_s=1)
     await load.check()
@@ -141,6 +148,14 @@ async def _logs(records: StreamRecords, store: wp.Client) -> dict[str, wp.Log]:
     return {one.record.name: await store.open_log(one.record.log) for one in found}
 
 
+async def fold_of(store: wp.Client, log: wp.Log) -> Fold:
+    """Read a log's fold. Raises: Corrupt, NotFound, OutOfRange: also if it is trimmed meanwhile."""
+    records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+    fold = await checkpoints.load_checkpoint(records, log, store.environment.runtime)
+    await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress())
+    return fold
+
+
 async def _unfinished(
     load: Load, records: StreamRecords, store: wp.Client, logs: dict[str, wp.Log]
 ) -> list[str]:
@@ -154,8 +169,7 @@ async def _unfinished(
         # After a split, a log also stores objects that only its child names.
         named = {pchannel: set[str]() for pchannel in logs}
         for pchannel, log in logs.items():
-            fold = await checkpoints.load_checkpoint(records, log, store.environment.runtime)
-            await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress())
+            fold = await fold_of(store, log)
             for one in fold.archive_objects.values():
                 named[one.stored_in or pchannel].add(archive.name_of(one))
             if fold.uncopied or (await log.describe()).bytes > 64 << 10:
