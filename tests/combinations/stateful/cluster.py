@@ -53,6 +53,14 @@ _EAGER_ARCHIVE = {
     "free_interval_ms": 3_000,
     "free_patience_ms": 1,
 }
+# The search also runs on releases that have no joins.
+if hasattr(_SETTINGS, "archive_built_bytes"):
+    _EAGER_ARCHIVE |= {
+        "archive_built_bytes": 700,
+        "archive_slice_bytes": 4_500,
+        "archive_object_bytes": 5_000,
+        "archive_dead_age_ms": 12_000,
+    }
 
 
 class Cluster:

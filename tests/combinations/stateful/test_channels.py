@@ -15,6 +15,7 @@ from tests.spares_kit import PATHS, count_paths
 from woodpecker.streaming import Channel
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.node import quotas
+from woodpecker.streaming.node.archive.joining import Join
 
 
 @pytest.mark.parametrize("seed", seeds(5, fast=1, slow=10))
@@ -37,6 +38,24 @@ def test_each_policy_removes_messages_within_a_run(policy, cause):
     coverage = Counter()
     assert run(parse(steps), coverage) is None
     assert coverage[f"removed by {cause}"]
+
+
+@pytest.mark.deep
+def test_a_joined_slice_is_trimmed_split_off_and_restored(monkeypatch):
+    written, write = Counter(), Join.write
+
+    async def counted(join, parts, sources, head=()):
+        await write(join, parts, sources, head)
+        written["purges" if head else "joins"] += len(parts) > 1
+
+    monkeypatch.setattr(Join, "write", counted)
+    steps = (
+        f"Setup(members=2, partitions=2, eager_archive=True); {'Send(count=6); Produce(); ' * 4}"
+        "Take(); Take(name='queue'); Wait(seconds=10); Read(); Split(); DeleteRecords(keep=4); "
+        "Wait(seconds=10); Read(); BringBack(); Restore(); Take(); Poll(); Read()"
+    )
+    assert run(parse(steps)) is None
+    assert set(+written) == {"joins", "purges"}
 
 
 def test_a_mirror_keeps_its_messages_and_refuses_writers_until_it_is_promoted():
