@@ -21,14 +21,14 @@ class Limit:
         peak_bytes: the most memory that was seen, apart from files that the kernel can drop.
     """
 
-    def __init__(self, limit_bytes):
+    def __init__(self, limit_bytes, name="member"):
         self.group, self.peak_bytes = None, 0
         for line in Path("/proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
             parent = Path("/sys/fs/cgroup", controllers, path.lstrip("/"))
             if self.group or controllers not in VERSIONS or not (parent / "cgroup.procs").exists():
                 continue
-            self.group = parent / f"woodpecker-{os.getpid()}"
+            self.group = parent / f"woodpecker-{os.getpid()}-{name}"
             try:
                 self.group.mkdir()
                 (self.group / VERSIONS[controllers]).write_text(str(limit_bytes))
