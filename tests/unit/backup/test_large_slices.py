@@ -11,6 +11,7 @@ import pytest
 from msgspec import structs
 from tests.unit.backup.kit import restored
 from tests.unit.backup.place_kit import entries_of, ignore, site
+from tests.unit.backup.test_live_backup import during
 from tests.unit.backup.test_parts import bring_back, everything, serving
 from tests.unit.kafka.service_kit import batch, service_on
 from tests.unit.kafka.test_fetch import fetch
@@ -19,8 +20,10 @@ import woodpecker as wp
 from woodpecker.app import backup
 from woodpecker.app.backup import channels, extracting
 from woodpecker.app.backup.sources import DirectorySource
-from woodpecker.client import large_objects
+from woodpecker.app.client import connect_through
+from woodpecker.client import export, large_objects
 from woodpecker.codec import backup_place
+from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
@@ -218,3 +221,35 @@ async def test_a_long_log_gets_larger_chunks(monkeypatch):
         sizes = [len(here.bucket.objects[key].data) for key in here.chunks()]
         assert sizes[:4] == [10_000, 10_000, 40_000, 40_000]
         await here.check_all()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("read_only", [False, True])
+@on_virtual_time
+async def test_a_backup_is_whole_although_its_objects_are_joined_away(read_only, monkeypatch):
+    async def join():
+        for _ in range(3):
+            if first in (await archive_of(service, "t"))[2]:
+                for payload in here.payloads(COUNT // 2, MESSAGE_BYTES):
+                    await service.connect().produce("t", batch(payload))
+                await asyncio.sleep(400)
+
+    settings = replace(standalone.settings_for(None), archive_slice_bytes=700_000)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+    async with one_slice() as (here, service):
+        before = await everything(service.native, "t")
+        leader, _, (first,) = await archive_of(service, "t")
+        await leader.lineage.log.objects.put("lasting", lasting := bytes(2 * LARGE_BYTES))
+        during(monkeypatch, export._Export, "_write_segments", after=join)
+        objects = MemoryObjectStore(here.source.inner._bucket, here.runtime)
+        async with connect_through(
+            objects, "s3://bucket/wal", runtime=here.runtime, background=False, observer=SILENT
+        ) as store:
+            object.__setattr__(store.environment, "read_only", read_only)
+            await backup.back_up_to(store, here.place(), ignore)
+        assert (await archive_of(service, "t"))[2][0].messages > COUNT
+        # Without a hold, the log is copied again up to a later end, but no object is sent twice.
+        assert sum(one.data == lasting for one in here.bucket.objects.values()) == 1
+        expected = await everything(service.native, "t") if read_only else before
+        async with here.restored() as store, service_on(store) as copy:
+            assert await everything(copy.native, "t") == expected
