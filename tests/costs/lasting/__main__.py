@@ -20,6 +20,8 @@ from woodpecker.host.memory import available_bytes
 CASES = {
     "keyed": "",
     "bulk": "--load bulk --seconds 120",
+    "joins": "--rate 50 --slice-bytes 64000000",
+    "merges": "--rate 20 --seconds 240 --partitions 1000 --slice-bytes 2000000",
     "disk": "--disk --rate 80",
     "flood": "--rate 0 --seconds 300",
     "native": "--rate 0 --seconds 300 --client native",

@@ -2,7 +2,7 @@
 
 import pytest
 
-from woodpecker.bench.lasting.samples import Sample, failures, last_third_figures
+from woodpecker.bench.lasting.samples import Sample, failures, last_third_figures, merging_failures
 
 
 def a_run(mb_s=lambda _: 60, debt_mb=lambda _: 100, errors=0):
@@ -36,6 +36,23 @@ def a_run(mb_s=lambda _: 60, debt_mb=lambda _: 100, errors=0):
 )
 def test_a_run_fails_if_its_rate_drops_or_its_debt_keeps_growing(offered, run, expected):
     assert failures(a_run(**run), offered) == expected
+
+
+@pytest.mark.parametrize(
+    ("unsettled", "debt_mb", "expected"),
+    [
+        (lambda s: 500 + s % 30, lambda s: s % 30 * 20, []),
+        (lambda s: s, lambda _: 0, ["the unsettled slices still grew, from 120 to 180"]),
+        (lambda _: 500, lambda s: s, ["the merge debt no longer fell below 120 MB"]),
+        (lambda _: 0, lambda _: 0, ["the server reported no unsettled slices"]),
+    ],
+)
+def test_merging_fails_unless_it_levels_off(unsettled, debt_mb, expected):
+    samples = [
+        Sample(at_s=s, counts={"unsettled": unsettled(s), "merge_debt": debt_mb(s) * 1e6})
+        for s in range(181)
+    ]
+    assert merging_failures(samples) == expected
 
 
 def test_the_figures_cover_the_last_third_and_only_what_the_server_reports():

@@ -37,6 +37,7 @@ class LastingPlan:
 
     Attributes:
         keep_bytes: the size limit of the busy topic, over all its partitions.
+        slice_bytes: a size of joined slices that the run reaches, so that merging can be judged.
         read_s: the time limit of each read after the load. With 0, nothing is read.
         checkouts: source trees whose servers are measured in turn, instead of this one's.
         up_flags: further arguments of ``woodpecker up``.
@@ -46,6 +47,7 @@ class LastingPlan:
     seconds: float
     client: str = "kafka"
     keep_bytes: int | None = None
+    slice_bytes: int | None = None
     read_s: float = 0.0
     is_quorum: bool = False
     has_peer: bool = False

@@ -27,8 +27,8 @@ LEAST_ROWS, MOST_ROWS, ROW_S = 6, 18, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
 FAILED = "failed: "
 COLUMNS = (
-    "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "slowed",
-    "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
+    "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "unsettled",
+    "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
 )  # fmt: skip
 
 
@@ -184,7 +184,10 @@ class _Watch:
                     say(", ".join(f"{name} {_cell(name, figures)}" for name in COLUMNS[:6]))
         finally:
             sizing.cancel()
-        verdict = "; ".join(judged.failures(samples, plan.load.mb_s))
+        reasons = judged.failures(samples, plan.load.mb_s)
+        if plan.slice_bytes is not None and self._server.http:
+            reasons += judged.merging_failures(samples)
+        verdict = "; ".join(reasons)
         if verdict and self._server.http:
             verdict = FAILED + verdict
         errors = "; ".join(filter(None, (one.progress.last_error for one in self._clients)))

@@ -12,6 +12,8 @@ LEAST_SETTLED_SHARE = 0.8  # of the rate just before, if producers send as fast 
 MOST_GROWTH_SHARE = 0.05  # of the acknowledged rate
 # A light load waits minutes for its next round, and its debt grows until then.
 HARMLESS_DEBT_MB = 32
+# From the middle third to the last. What grows steadily from the start gains at least a half.
+MOST_MERGING_GROWTH = 1.25
 
 # Each figure with its count and its unit. A server that lacks a count has no such figure.
 RATES = {
@@ -27,6 +29,7 @@ RATES = {
 PEAKS = {
     "debt_mb": ("debt", 1e6),
     "merge_debt_mb": ("merge_debt", 1e6),
+    "unsettled": ("unsettled", 1),
     "slowed": ("slowed", 1),
     "memory_mb": ("memory", 1e6),
     "stored_mb": ("stored", 1e6),
@@ -117,6 +120,24 @@ def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:
         found.append(f"the debt still grew by {growth:.1f} MB/s")
     if errors := samples[-1].counts["errors"]:
         found.append(f"the clients had {errors:,.0f} errors")
+    return found
+
+
+def merging_failures(samples: Sequence[Sample]) -> list[str]:
+    """Return the reasons why merges and joins did not keep up."""
+    middle, last = _third(samples, 1), _third(samples, 2)
+    before, after = _peak(middle, "unsettled"), _peak(last, "unsettled")
+    found = []
+    if not after:
+        found.append("the server reported no unsettled slices")
+    elif after > MOST_MERGING_GROWTH * before:
+        found.append(f"the unsettled slices still grew, from {before:,.0f} to {after:,.0f}")
+    # Each pass finds its debt at once, so what matters is how much of it is left at best.
+    before, after = (
+        min(one.counts.get("merge_debt", 0) for one in some) for some in (middle, last)
+    )
+    if after > max(MOST_MERGING_GROWTH * before, HARMLESS_DEBT_MB * 1e6):
+        found.append(f"the merge debt no longer fell below {after / 1e6:,.0f} MB")
     return found
 
 

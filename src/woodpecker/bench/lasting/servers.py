@@ -24,10 +24,12 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 
 MEMBERS, ASK_TIMEOUT_S = 3, 60.0
+SETTINGS = "WOODPECKER_TEST_SETTINGS"
 # Each count is the sum of the metrics whose lines begin like this, after "woodpecker_".
 METRICS = {
     "debt": "stream_archive_backlog_bytes",
     "merge_debt": "stream_archive_merge_backlog_bytes",
+    "unsettled": "stream_archive_unsettled_slices",
     "slowed": "stream_slowed_channels",
     "archived": "stream_archive_written_bytes_total",
     "written": "store_sent_bytes_total",
@@ -81,6 +83,9 @@ async def woodpecker(
 ) -> AsyncIterator[Server]:
     """Run one server, or three members in mode ``quorum``, on a new store below ``target``."""
     source = [] if checkout is None else ["env", f"PYTHONPATH={checkout / 'src'}"]
+    if plan.slice_bytes is not None:
+        settings = f"{os.environ.get(SETTINGS, '')},archive_slice_bytes={plan.slice_bytes}"
+        source += ["env", f"{SETTINGS}={settings}"]
     pids, http, addresses = [], [], {}
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(open_target(target.url))

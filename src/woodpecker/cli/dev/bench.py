@@ -513,6 +513,10 @@ def lasting(
     peer: Annotated[bool, typer.Option("--peer", help="Also measure Apache Kafka.")] = False,
     checkout: Checkouts = None,
     up_flag: UpFlags = None,
+    slice_bytes: Annotated[
+        int | None,
+        typer.Option(min=1, help="Join slices up to this size, and fail unless merging keeps up."),
+    ] = None,
 ) -> None:
     """Measure whether a server keeps its speed under a load that lasts for minutes.
 
@@ -537,6 +541,7 @@ def lasting(
         seconds=seconds,
         client=client,
         keep_bytes=keep,
+        slice_bytes=slice_bytes,
         read_s=read_seconds,
         is_quorum=quorum,
         has_peer=peer,
