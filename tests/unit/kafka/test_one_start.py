@@ -16,6 +16,7 @@ from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.archive import purging
 from woodpecker.streaming.core.batch_meta import Limit, Records, Trim
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
@@ -167,6 +168,24 @@ async def test_nobody_gets_records_that_were_deleted_inside_a_batch(kind, level,
             assert [one.payload for one in await topic.messages(start)] == TEN[5:]
         trim = await topic.channel.trim(before[0].position)
         assert (trim.messages, trim.position) == (0, before[5].position)
+
+
+@pytest.mark.parametrize("kind", ["Kafka", "native", "native transaction"])
+@on_virtual_time
+async def test_all_readers_agree_after_deleted_records_were_purged(monkeypatch, kind):
+    monkeypatch.setattr(purging, "patience_ms", lambda *_, **__: 0)
+    async with a_topic() as topic:
+        await topic.send(kind, TEN)
+        await asyncio.sleep(ARCHIVED_S)
+        before = await topic.messages()
+        await topic.partition.delete_records(5)
+        await asyncio.sleep(70)
+        (one,) = topic.leader.sequencer.fold.archives[topic.channel.vcid].slices
+        assert one.messages == 5
+        assert await topic.kept() == numbered(5)
+        assert [one.position for one in await topic.messages()] == [
+            one.position for one in before[5:]
+        ]
 
 
 @asynccontextmanager

@@ -19,7 +19,7 @@ class Log:
         self.debt_bytes, self.settings = debt_mb * MB, settings
         self.state, self.stuck_ms = Slowing(), 0
 
-    def run(self, seconds, *, offered, copies):
+    def run(self, seconds, *, offered, copies, merges=None):
         """Return the megabytes that were accepted in each second."""
         accepted = []
         for _ in range(seconds):
@@ -30,7 +30,7 @@ class Log:
             seen = Progress(
                 passed_ms=1000, written_bytes=written, copied_bytes=copied,
                 debt_bytes=self.debt_bytes, stuck_ms=self.stuck_ms,
-                has_delayed=written < offered * MB,
+                has_delayed=written < offered * MB, merged_bytes=merges and merges * MB,
             )  # fmt: skip
             self.state = slowing.step(self.state, seen, self.settings)
             accepted.append(written / MB)
@@ -55,6 +55,15 @@ def test_the_limit_follows_a_faster_store_and_ends_with_the_flood():
     log.run(60, offered=10, copies=100)
     assert not log.state.limit_bytes_s
     assert set(log.run(60, offered=500, copies=100)) == {500}
+
+
+def test_producers_are_held_below_the_speed_of_merging_only_while_it_is_far_behind():
+    assert slowing.is_merging_behind(310_000, 320_000)
+    assert not slowing.is_merging_behind(320_000, 310_000)
+    assert not slowing.is_merging_behind(0, 900_000)
+    log = Log()
+    assert 15 < log.run(200, offered=50, copies=100, merges=20)[-1] < 20
+    assert log.run(200, offered=50, copies=100)[-1] == 50
 
 
 def test_bursts_with_short_pauses_do_not_escape():

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import groupby
 from operator import attrgetter
 
-from woodpecker.errors import Corrupt, WoodpeckerError
+from woodpecker.errors import Corrupt, NotWritten, WoodpeckerError
 from woodpecker.observability import names
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.slices import BlockCopier, joined_slice, stored_blocks
@@ -82,17 +82,24 @@ class Merger:
         leader, fold, pace = self._leader, self._leader.sequencer.fold, self._pace(Work.MERGING)
         is_inherited, self._is_first_pass = self._is_first_pass, False
         until_ms = leader.runtime.monotonic_ms() + leader.settings.archive_interval_ms
+        refusal: NotWritten | None = None
         self._purges.forget_deleted()
         for number, vcid in enumerate(self._planner.channels(), 1):
             start = self._purges.look(vcid, is_inherited=is_inherited)
             if start is not None and leader.runtime.monotonic_ms() < until_ms:
                 one, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)
                 if not leader.archive.damaged.has(one):
-                    with suppress(Abandoned):
+                    try:
                         async with self._streaming(one.size_bytes):
-                            await self._purges.purge(vcid, one, start, policy, pace)
+                            with suppress(Abandoned):
+                                await self._purges.purge(vcid, one, start, policy, pace)
+                    except NotWritten as error:
+                        # The disk may still have room for the smaller slices of other channels.
+                        refusal = error
             if number % STEP_SLICES == 0:
                 await leader.runtime.sleep_ms(0)
+        if refusal is not None:
+            raise refusal
 
     async def _join_old(self) -> None:
         """Work on the backlog, one object at a time in the whole node [C564]."""
