@@ -47,6 +47,7 @@ class Merger:
         self._built_bytes = leader.settings.archive_object_bytes // 2
         self._is_first_pass = True
         self._overdue_slices = 0
+        self._old_from_ms = 0.0
         # These are this merger's parts of the figures.
         self._debt_bytes = self._unsettled_slices = 0
 
@@ -107,7 +108,7 @@ class Merger:
         if not planner.backlog:
             return
         self._figures.old_slices = sum(one.slices for one in planner.backlog.values())
-        if budget.joining_old.locked():
+        if budget.joining_old.locked() or runtime.monotonic_ms() < self._old_from_ms:
             return
         began_ms, interval_ms = runtime.monotonic_ms(), self._leader.settings.archive_interval_ms
         async with budget.joining_old:
@@ -123,6 +124,8 @@ class Merger:
                 await runtime.sleep_ms(0)
                 now_ms = runtime.monotonic_ms()
                 share = budget.allowance(Work.JOINING_OLD, now_ms).share
+                # A busy log has more passes, which must not give the backlog more time.
+                self._old_from_ms = began_ms + (now_ms - began_ms) / share
                 if self._debt_bytes or now_ms - began_ms >= share * interval_ms:
                     return
 
