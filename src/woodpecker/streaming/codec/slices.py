@@ -204,6 +204,11 @@ class SliceWriter:
         self.size_bytes = self._stored_bytes = self._stored_bytes + len(data)
 
 
+def running_digest() -> xxh3_64:
+    """Begin a digest of bytes that come in parts."""
+    return xxh3_64()
+
+
 def _packed(raw: bytes, compression: int) -> tuple[bytes, int]:
     if compression != NONE and len(packed := compress(compression, raw)) < len(raw):
         return packed, compression
