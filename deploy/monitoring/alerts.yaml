@@ -142,6 +142,38 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The heaviest producers of log {{ $labels.pchannel }} are slowed, because archiving cannot keep up"
+      # A healthy backlog comes and goes, so these two compare its lowest points.
+      - alert: WoodpeckerMergingFallsBehind
+        expr: |
+          max by (job, pchannel) (min_over_time(woodpecker_stream_archive_merge_backlog_bytes[15m])) > 5e9
+          > max by (job, pchannel) (min_over_time(woodpecker_stream_archive_merge_backlog_bytes[15m] offset 15m))
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backlog of merging in log {{ $labels.pchannel }} keeps growing"
+      - alert: WoodpeckerCompactionFallsBehind
+        expr: |
+          max by (job, pchannel) (min_over_time(woodpecker_stream_archive_compaction_backlog_bytes[15m])) > 5e8
+          > max by (job, pchannel) (min_over_time(woodpecker_stream_archive_compaction_backlog_bytes[15m] offset 15m))
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backlog of compaction in log {{ $labels.pchannel }} keeps growing"
+      - alert: WoodpeckerLogIsLarge
+        expr: max by (job, pchannel) (woodpecker_stream_archive_slices) > 350000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Log {{ $labels.pchannel }} has {{ $value | humanize }} slices, and should be split"
+      # A slice takes up to 1 kB. The memory beside the budget is two thirds as large as the budget.
+      - alert: WoodpeckerSlicesFillMemory
+        expr: |
+          sum by (job, instance) (woodpecker_stream_archive_slices) * 1000
+          > sum by (job, instance) (woodpecker_stream_memory_budget_bytes) / 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The lists of slices take half of the spare memory of {{ $labels.instance }}"
       # 26 hours suit a daily backup. A store that was never backed up has no such series.
       - alert: WoodpeckerBackupIsOld
         expr: min by (job) (woodpecker_backup_age_seconds) > 26 * 3600

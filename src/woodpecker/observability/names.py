@@ -246,6 +246,18 @@ class Gauge(Name):
         ("pchannel",),
         "pieces of the archive, each of which takes up to 1 kB of the leader's memory",
     )
+    STREAM_ARCHIVE_UNSETTLED = (
+        "stream_archive_unsettled_slices",
+        "slices",
+        ("pchannel",),
+        "recent slices that will still be merged or joined",
+    )
+    STREAM_ARCHIVE_OLD = (
+        "stream_archive_old_slices",
+        "slices",
+        ("pchannel",),
+        "older slices that wait to be joined, for example after an upgrade",
+    )
     STREAM_CHECKPOINT_BYTES = (
         "stream_checkpoint_bytes",
         "bytes",

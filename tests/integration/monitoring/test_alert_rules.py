@@ -47,6 +47,10 @@ WRITTEN = on("a", "topic_messages_total", topic="t")
 USED = on("a", "disk_used_bytes", use="store")
 FREE = on("a", "disk_free_bytes", use="store")
 ERRORS = on("a", "background_errors_total", exported_job="seal")
+MERGING = on("a", "stream_archive_merge_backlog_bytes", pchannel="p0")
+COMPACTING = on("a", "stream_archive_compaction_backlog_bytes", pchannel="p0")
+SLICES = on("a", "stream_archive_slices", pchannel="p0")
+BUDGET = on("a", "stream_memory_budget_bytes")
 MIRROR_STOPPED = on("a", "mirror_stopped", topic="t")
 
 
@@ -101,6 +105,9 @@ SILENT = {
     },
     "a backlog that stays": {GROUP: always(100_000)},
     "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
+    "a log with 100 TB": {SLICES: always(200_000), BUDGET: always(1 << 30)},
+    "joins after an upgrade": {MERGING: rising(10**10)[::-1]},
+    "ever larger compactions that finish": {COMPACTING: [n % 10 * n * 10**8 for n in range(121)]},
     "a burst": {GROUP: between(30, 121, 100_000)},
 }
 NOBODY = {on(name, "stream_leader"): away(20, 60, int(name == "a")) for name in "abc"}
@@ -133,6 +140,10 @@ FIRING = [
     ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
     ("ProducersAreSlowed", {on("a", "stream_slowed_channels", pchannel="p0"): rising(1, 0, 60)}),
     ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
+    ("MergingFallsBehind", {MERGING: rising(10**9, 0, 60)}),
+    ("CompactionFallsBehind", {COMPACTING: rising(10**8, 0, 60)}),
+    ("LogIsLarge", {SLICES: between(20, 60, 400_000), BUDGET: always(4 << 30)}),
+    ("SlicesFillMemory", {SLICES: between(20, 60, 50_000), BUDGET: always(130 << 20)}),
     ("BackupIsOld", {on(name, "backup_age_seconds"): between(20, 60, 95_000, 600) for name in "ab"}),
     ("MirrorStopped", {MIRROR_STOPPED: between(20, 60, 1), mirror_age("b"): rising(60, 20, 60)}),
     ("MirrorIsLate", {MIRROR_STOPPED: always(0), mirror_age("a"): always(30), mirror_age("b"): rising(60, 20, 60)}),

@@ -39,7 +39,7 @@ from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, delete_un
 KEPT = 2
 PREFIX = "checkpoints/"
 # A larger checkpoint is transferred in parts, so that no request takes long.
-PART_BYTES, PARTS_AT_ONCE = 4 << 20, 4
+PART_BYTES, PARTS_AT_ONCE = 4 << 20, 8
 Done = TypeVar("Done")
 
 _log = logging.getLogger("woodpecker.streaming")

@@ -194,6 +194,8 @@ class Counts:
         for name, value in (
             (Gauge.STREAM_ARCHIVE_BYTES, figures and figures.stored_bytes),
             (Gauge.STREAM_ARCHIVE_SLICES, figures and figures.slices),
+            (Gauge.STREAM_ARCHIVE_UNSETTLED, figures and figures.unsettled_slices),
+            (Gauge.STREAM_ARCHIVE_OLD, figures and figures.old_slices),
             (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
