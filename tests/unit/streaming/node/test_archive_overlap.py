@@ -35,6 +35,7 @@ from woodpecker.streaming import standalone
 from woodpecker.streaming.core.archive import overlap, pacing, timing
 from woodpecker.streaming.core.batch_meta import Delete, Keep
 from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.node.archive import archiver
 from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read import moving_starts
@@ -243,6 +244,8 @@ async def test_a_native_transaction_across_rounds_in_flight_stays_whole(monkeypa
 async def test_a_consumer_two_seconds_behind_reads_from_memory(monkeypatch, client, is_delayed):
     if not is_delayed:
         monkeypatch.setattr(timing, "FOLLOWER_MS", 0)
+    # The reads of a merge would be taken for the consumer's.
+    monkeypatch.setattr(archiver, "OBJECTS_PER_EXPIRY", 1000)
     # The half of the memory that readers always keep [C434] holds just over two seconds of this load.
     sizes = {"tail_bytes": 480_000, "archive_object_bytes": 25_000, "archive_block_bytes": 1 << 18}
     times = {"archive_interval_ms": 20_000, "archive_min_age_ms": 60_000}
