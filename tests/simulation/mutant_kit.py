@@ -54,6 +54,8 @@ THEMES = {
     "stream_ephemerals_overtake",
     "abandoned": "kafka_takes_abandoned_requests kafka_archive_passes_open_transactions",
     "tombstones": "kafka_tombstones_go_at_once kafka_compaction_keeps_the_oldest",
+    "joins": "kafka_join_renews_checksums kafka_join_copies_unchecked kafka_join_is_not_read_back "
+    "kafka_join_has_a_wrong_index kafka_joins_before_the_upgrade kafka_purge_takes_one_more",
     "ailing": "kafka_blames_everybody kafka_forgets_a_relapse kafka_gives_logs_to_the_sick",
     "heirs": "kafka_parent_deletes_shared_objects kafka_parent_trims_for_itself_alone",
     "deletions": "stream_writes_into_what_is_deleted stream_rights_are_for_ever "

@@ -71,6 +71,8 @@ STREAM_ACTIONS = (  # the same, of a streaming service
     "ephemeral shown",
     "log trimmed",
     "archive rounds overlap",
+    "join streamed",
+    "trimmed head removed",
     "subscriber ended: fenced",
 )
 
@@ -85,6 +87,8 @@ KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
     "gap passed by a marker",
     "compacted batch read",
     "archive rounds overlap",
+    "join streamed",
+    "trimmed head removed",
     "start raised by size",
     "native reader out of range",
     "FetchRequest: OFFSET_OUT_OF_RANGE",
@@ -104,6 +108,8 @@ QUEUE_ACTIONS = (  # the same, of work queues
     "message delivered again",
     "queue at its limit",
     "queue reset",
+    "join streamed",
+    "trimmed head removed",
     "dead letter",
     "NativeWorker: hang",
     "NativeWorker: die",

@@ -28,7 +28,7 @@ class Admin(User):
             await self._upgrade()
         self.ledger.has_level.set()
         while not self.machine.is_over:
-            await asyncio.sleep(self.rng.random() * 3)
+            await asyncio.sleep(self.rng.random() * self.plan.admin_s)
             partition = self.rng.choice(self.ledger.alive)
             if partition.topic.is_cut and partition.by_offset:
                 await self._cut(partition)

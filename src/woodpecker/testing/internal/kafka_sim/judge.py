@@ -114,6 +114,9 @@ class Judge(KafkaReader, NativeReader):
                 continue
             if max(leader.earliest, leader.lineage.first_seq) < kept.slices[-1].end_seq:
                 yield f"is not trimmed behind the archive of {channel.name}"
+            first, is_due = kept.slices[0], leader.settings.archive_dead_age_ms < SETTLE_S * 1000
+            if is_due and first.messages > first.end_offset - fold.offsets[vcid].start:
+                yield f"stores deleted records of {channel.name}"
             if channel.retention_age_s is not None:
                 yield f"keeps messages of {channel.name}, which expire"
             if fold.policies.of(vcid).compact and kept.clean_offset < kept.slices[-1].end_offset:

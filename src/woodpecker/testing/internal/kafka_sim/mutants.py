@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from msgspec import structs
 
 from woodpecker.kafka import connection_order
+from woodpecker.streaming.codec import slices
+from woodpecker.streaming.codec.slices import BlockCopier, joined_slice
+from woodpecker.streaming.core.archive import joining as joining_rules
 from woodpecker.streaming.core.archive import marks
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.cluster import sickness
 from woodpecker.streaming.core.cluster.fleet import Fleet
 from woodpecker.streaming.core.txn import coordinator as txn_coordinator
 from woodpecker.streaming.core.txn.records import TxnDecision
-from woodpecker.streaming.node.archive import compaction, copying
+from woodpecker.streaming.node.archive import compaction, copying, joining, store
+from woodpecker.streaming.node.archive.purging import Purges
 from woodpecker.streaming.node.read import isolation
 from woodpecker.streaming.node.upkeep import sharing
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
@@ -73,6 +78,50 @@ def kafka_compaction_keeps_the_oldest() -> Patches:
         (compaction, "is_superseded", lambda offset, newest: offset == newest),
         (marks, "_AS_KEPT", bytes.maketrans(b"\1\2", b"\0\1")),
     ]
+
+
+@mutant("a damaged block never gets a new checksum", KAFKA)
+def kafka_join_renews_checksums() -> Patches:
+    add, digest_of = BlockCopier.add, vars(slices)["xxh3_64_intdigest"]
+
+    def trusting(self: BlockCopier, data: Any, block: Any, **more: Any) -> None:
+        add(self, data, structs.replace(block, digest=digest_of(data)), **more)
+
+    return [(BlockCopier, "add", trusting)]
+
+
+@mutant("a join checks each block that it copies", KAFKA)
+def kafka_join_copies_unchecked() -> Patches:
+    return [(joining, "check_block", lambda *_, **__: None)]
+
+
+@mutant("a streamed object is read back", KAFKA)
+def kafka_join_is_not_read_back() -> Patches:
+    return [(store, "running_digest", lambda: SimpleNamespace(update=len, digest=bytes))]
+
+
+@mutant("the index of a joined slice describes its blocks", KAFKA)
+def kafka_join_has_a_wrong_index() -> Patches:
+    def early(vcid: int, old: Any, blocks: Any, *place: int) -> Any:
+        first = structs.replace(blocks[0], end_offset=blocks[0].end_offset - 1)
+        return joined_slice(vcid, old, [first, *blocks[1:]], *place)
+
+    return [(joining, "joined_slice", early)]
+
+
+@mutant("nothing is joined below feature level 9", KAFKA)
+def kafka_joins_before_the_upgrade() -> Patches:
+    return [(joining_rules, "JOINS", 0)]
+
+
+@mutant("a purge keeps the message at the start", KAFKA)
+def kafka_purge_takes_one_more() -> Patches:
+    purge = Purges.purge
+
+    async def greedy(self: Purges, vcid: int, one: Any, start: int, *more: Any) -> None:
+        await purge(self, vcid, one, min(start + 1, one.end_offset - 1), *more)
+
+    return [(Purges, "purge", greedy)]
 
 
 @mutant("a leader deletes the objects that its predecessors left behind", KAFKA)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
+from woodpecker.streaming.core.features import JOINS
+from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.testing.internal.kafka_sim.ailments import OF_LINKS, OF_STORE
 from woodpecker.testing.internal.kafka_sim.ledger import Topic
@@ -17,7 +19,7 @@ KEPT = "kept"
 TRANSACTION_TIMEOUT_MS = 3_000
 COMPACTION_LAG_MS = 2_000
 MIXED_SEEDS = (9, 15)  # of every twenty; the second also splits logs
-AILING_SEED = 16  # of every twenty
+AILING_SEED, JOINING_SEED = 16, 11  # of every twenty
 
 
 @dataclass(slots=True, kw_only=True)
@@ -28,7 +30,8 @@ class KafkaPlan(stream_plan.Plan):
         topics: the first one keeps everything, and every transaction writes to it.
         users: a letter for each client, as in ``run.USERS``.
         late_share: the share of a transactional producer's requests that it gives up.
-        upgrade_s: when the store goes from feature level 2 to 3, or None if it starts at 3.
+        upgrade_s: when the store goes from ``first_level`` to the newest, or None if it starts there.
+        admin_s: the longest pause between two chances that records or a topic are deleted.
         tombstone_ms: ``delete.retention.ms`` of the compacted topics.
         ailment: a lasting fault of ``ailments.py``, which takes the place of all other faults.
         victim: who has it: a "member", the "coordinator" or "everybody".
@@ -39,6 +42,8 @@ class KafkaPlan(stream_plan.Plan):
     users: str = ""
     late_share: float = 0.0
     upgrade_s: float | None = None
+    first_level: int = COUNTING
+    admin_s: float = 3.0
     tombstone_ms: int = 1_000
     ailment: str = ""
     victim: str = ""
@@ -50,7 +55,7 @@ def draw(seed: int) -> KafkaPlan:
     if seed % 20 == AILING_SEED:
         return _draw_ailing(seed)
     plan = draw_without_theme(seed)
-    if theme := THEMES.get(seed % 10):
+    if theme := _joins if seed % 20 == JOINING_SEED else THEMES.get(seed % 10):
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan)
     return plan
@@ -124,6 +129,15 @@ def _successors(plan: KafkaPlan) -> None:
     _calm(plan)
     plan.topics = (Topic(name=KEPT, partitions=3), *plan.topics[1:])
     plan.users, plan.late_share = "ttgoo", 0.0
+
+
+def _joins(plan: KafkaPlan) -> None:
+    """After an upgrade, slices are joined while records are deleted and members die."""
+    _calm(plan)
+    plan.strikes, plan.progress = (Fault.KILLED_AT_REQUEST,), "join streamed"
+    plan.topics, plan.users = (Topic(name=KEPT), Topic(name="cut", is_cut=True)), "kpgr"
+    plan.first_level, plan.upgrade_s, plan.admin_s, plan.active_s = JOINS - 1, 4.0, 1.0, 12.0
+    plan.settings = stream_plan.with_joins(plan.settings)
 
 
 # By the last digit of the seed. A theme brings together what would rarely meet by chance.

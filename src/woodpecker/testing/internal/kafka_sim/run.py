@@ -8,7 +8,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.internal.kafka_sim.admin import Admin
@@ -43,7 +42,7 @@ USERS: dict[str, type[User]] = {
 }  # fmt: skip
 AMBUSHED = (
     "create block", "create block", "create object", "create object", "get object",
-    "delete object", "put manifest",
+    "write object", "delete object", "put manifest",
 )  # fmt: skip
 JOURNALS = 3
 JOURNAL_STRIKES = (Fault.NODE_KILLED, Fault.NODE_POWER, Fault.NODE_AT_MESSAGE)
@@ -71,7 +70,7 @@ class KafkaCourse(Course):
         town, plan = self.town, self._kafka_plan
         if plan.upgrade_s is not None:
             records = StreamRecords(town.records, town.runtime)
-            await records.put(FEATURES, Features(level=COUNTING), expect=None)
+            await records.put(FEATURES, Features(level=plan.first_level), expect=None)
         if any(topic.mode for topic in plan.topics):
             self._fleet.start(JOURNALS, "j")
             await self._fleet.wait_up()

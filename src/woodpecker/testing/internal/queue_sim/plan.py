@@ -7,9 +7,11 @@ from dataclasses import dataclass, fields
 
 from woodpecker.testing.internal.kafka_sim import plan as kafka_plan
 from woodpecker.testing.internal.kafka_sim.ledger import Topic
+from woodpecker.testing.internal.stream_sim.plan import with_joins
 from woodpecker.testing.sim.weather import Fault
 
 DEAD_LETTERS = "failed"
+JOINING_SEED = 4  # of every six
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +62,10 @@ def draw(seed: int) -> WorkPlan:
     if base.strikes:
         base.strikes += (Fault.KILLED_AT_REQUEST, Fault.STOPPED_LONG)
     base.active_s = 8.0
+    if seed % 6 == JOINING_SEED:
+        base.topics = (Topic(name=kafka_plan.KEPT), Topic(name="cut", is_cut=True))
+        base.users, base.pace_ms, base.settings = "kp", 300.0, with_joins(base.settings)
+        base.progress, base.admin_s = "join streamed", 1.0
     topics = [base.topics[0], *rng.choices(base.topics, k=rng.choice((0, 1)))]
     return WorkPlan(
         **{one.name: getattr(base, one.name) for one in fields(base)},

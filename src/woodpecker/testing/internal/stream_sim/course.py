@@ -20,6 +20,7 @@ from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.deposing import ask_the_deposed, depose
 from woodpecker.testing.internal.stream_sim.listeners import watch_subscriptions
 from woodpecker.testing.internal.stream_sim.plan import Plan, draw_budget
+from woodpecker.testing.internal.stream_sim.replacements import watching_replacements
 from woodpecker.testing.internal.stream_sim.splitting import Splitter, count_splits, layout_of
 from woodpecker.testing.internal.stream_sim.town import (
     AGAIN_S,
@@ -64,7 +65,8 @@ def run_course(
         town.say("plan", str(plan))
         course = make(town)
         try:
-            loop.run_until_complete(course.run())
+            with watching_replacements(town):
+                loop.run_until_complete(course.run())
             loop.run_until_complete(check_memory(town))
         except Hang as hang:
             town.fail("S14", str(hang))

@@ -52,6 +52,7 @@ class Plan:
         old_clients: the letters of the slots whose native clients know nothing of splits.
         theme: the function of ``THEMES`` that has shaped this plan, if any.
         progress: what must happen between two strikes, as in ``Nemesis.run``.
+        trims: a user trims the first channel now and then.
         stops_heirs: after every split, the member that gets the child is stopped.
         deposes: leaders are stopped and replaced. spares_users: only members are killed or stopped.
     """
@@ -99,6 +100,7 @@ class Plan:
     deposes: bool = False
     stops_heirs: bool = False
     spares_users: bool = False
+    trims: bool = False
 
     def __str__(self) -> str:
         return " ".join(
@@ -152,7 +154,7 @@ def draw(seed: int) -> Plan:
         guests=rng.choice((0, 1, 2)),
         migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
-    if theme := THEMES[seed % len(THEMES)]:
+    if theme := _joins if seed % 13 == JOINING_SEED else THEMES[seed % len(THEMES)]:
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan, rng)
         return plan
@@ -239,6 +241,18 @@ def _deletions(plan: Plan, rng: random.Random) -> None:
     plan.on_objects.latency_ms, plan.strike_s = 50.0, 1.0
 
 
+def _joins(plan: Plan, rng: random.Random) -> None:
+    """Slices are joined and trimmed under their readers, while members die."""
+    _small(plan)
+    plan.channels = plan.producers = plan.consumers = plan.members = 2
+    plan.combined, plan.spares_users, plan.migrate_s, plan.hesitation = True, True, None, 0.0
+    # Only with a retention do the checks allow a channel to lose its start.
+    plan.trims, plan.retention_age_s, plan.pace_ms = True, 30 * 86_400, 100.0
+    plan.strikes, plan.progress = (Fault.KILLED_AT_REQUEST,), "join streamed"
+    plan.settings = with_joins(with_tiny_archive(rng, plan.settings))
+
+
+JOINING_SEED = 11  # of every thirteen
 # Seeds take turns. A theme brings together what would rarely meet by chance; None stands for none.
 THEMES = (_deposed, _resets, None, _checkpoints, _broadcasts, _impatient, None, _deletions)
 
@@ -281,14 +295,29 @@ def _with_archive(seed: int, settings: StreamSettings) -> StreamSettings:
     return with_tiny_archive(rng, settings) if rng.random() < 0.5 else settings
 
 
+def with_joins(settings: StreamSettings) -> StreamSettings:
+    """Change a tiny archive so that a few messages cause a join, and a trim soon causes a purge."""
+    return replace(
+        settings,
+        # A log with a single channel would have no archive.
+        pchannels=1,
+        archive_block_bytes=100,
+        archive_built_bytes=300,
+        # The larger joins are streamed, and the others are built in memory.
+        archive_object_bytes=2_600,
+        archive_slice_bytes=2_000,
+        archive_dead_age_ms=2_000,
+    )
+
+
 def with_tiny_archive(rng: random.Random, settings: StreamSettings) -> StreamSettings:
     """Shrink the archive's sizes and intervals, so that a run of seconds meets all of its work."""
-    return replace(
+    settings = replace(
         settings,
         archive_interval_ms=rng.choice((700, 1_500)),
         archive_min_age_ms=rng.choice((0, 0, 1_000)),
         archive_object_bytes=rng.choice((1_000, 10_000)),
-        archive_slice_bytes=rng.choice((300, 3_000)),
+        archive_built_bytes=rng.choice((300, 3_000)),
         archive_block_bytes=rng.choice((100, 1_000)),
         archive_apart_bytes=rng.choice((200, 1 << 20)),
         archive_dead_age_ms=rng.choice((2_000, 86_400_000)),
@@ -297,6 +326,8 @@ def with_tiny_archive(rng: random.Random, settings: StreamSettings) -> StreamSet
         free_patience_ms=rng.choice((1, 1_500)),
         sweep_interval_ms=8_000,
     )
+    joined_bytes = max(settings.archive_built_bytes, rng.choice((300, 1_500, 1_500, 6_000)))
+    return replace(settings, archive_slice_bytes=joined_bytes)
 
 
 def draw_weather(rng: random.Random, faults: tuple[Fault, ...], intensity: float) -> Weather:

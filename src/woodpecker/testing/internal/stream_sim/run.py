@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
+from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -14,9 +16,10 @@ from woodpecker.testing.internal.stream_sim.course import Course, run_course
 from woodpecker.testing.internal.stream_sim.guests import invite
 from woodpecker.testing.internal.stream_sim.judge import Judge
 from woodpecker.testing.internal.stream_sim.plan import draw
-from woodpecker.testing.internal.stream_sim.town import Town
+from woodpecker.testing.internal.stream_sim.town import Town, opened
 from woodpecker.testing.internal.stream_sim.users import FINISHES, USERS
 from woodpecker.testing.sim.result import Result
+from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 
 
@@ -56,7 +59,7 @@ class Show(Course):
                 name = f"d{number}" if letter == "d" else f"ch{channel}"
                 self._channels[f"{letter}{number}"] = name
                 self.start(f"{letter}{number}")
-        await asyncio.gather(self.suffer(), self._upgrade(records))
+        await asyncio.gather(self.suffer(), self._upgrade(records), self._trim())
         await self.heal()
         if not await self.rest("p", "o", "d", "b", "k", "g", "v"):
             return
@@ -72,6 +75,20 @@ class Show(Course):
             await asyncio.sleep(plan.migrate_s)
             await raise_level(records)
             self.town.coverage["feature level raised"] += 1
+
+    async def _trim(self) -> None:
+        """Now and then remove the first few messages of a channel."""
+        town = self.town
+        if not town.plan.trims:
+            return
+        machine = town.machine("trimmer.0", Weather(), Weather())
+        machine.is_client = False
+        async with opened(town, machine, "ch0") as channel:
+            while town.loop.time() < town.plan.active_s:
+                await asyncio.sleep(2)
+                with suppress(Unavailable, OutcomeUnknown):
+                    if found := [one.position async for one in channel.consume(end="tail")]:
+                        await channel.trim(machine.rng.choice(found[:5]).seq)
 
     def work_of(self, slot: str, machine: Machine) -> Coroutine[Any, Any, None]:
         return USERS[slot[0]](self.town, machine, self._channels[slot]).main()
