@@ -1,21 +1,26 @@
-"""A day on which everything is archived at once, and retention really frees space."""
+"""A day on which everything is archived and joined at once, and retention really frees space."""
 
 from __future__ import annotations
 
 import asyncio
 import secrets
 import time
+from contextlib import suppress
 
 from tests.combinations.day.clients.base import TIMEOUT_S
 from tests.combinations.day.topics import NEIGHBOUR, Topic
 
 import woodpecker as wp
+from woodpecker.testing.internal.faults.archive_kills import fold_of
 
+JOINED_BYTES = 44_000  # two of the day's waves
 SETTINGS = (
     "archive_interval_ms=500,archive_min_age_ms=0,checkpoint_age_ms=1000,"
-    "archive_apart_bytes=1,free_interval_ms=500,free_patience_ms=0"
+    "archive_apart_bytes=1,free_interval_ms=500,free_patience_ms=0,archive_dead_age_ms=3000,"
+    "archive_block_bytes=1000,archive_built_bytes=4000,archive_object_bytes=40000,"
+    f"archive_slice_bytes={JOINED_BYTES}"
 )
-CLICKS = "clicks"
+CLICKS, HISTORY = "clicks", "history"
 DAY_S = 86_400
 
 
@@ -39,6 +44,7 @@ class Expiring(Topic):
     def check(self, day):
         if not self._has_expired:
             self._let_a_topic_expire(day)
+            _let_a_topic_be_joined(day)
             day.shell.run("cluster", "retention", "--apply-to", NEIGHBOUR)
         assert day.client.describe(NEIGHBOUR) == (1, self._default_s)
         self._default_s += DAY_S
@@ -54,19 +60,41 @@ class Expiring(Topic):
         mark = secrets.token_hex(16)
         day.shell.create(CLICKS, Topic(partitions=3, retention_s=1))
         day.shell.produce(CLICKS, [(f"user-{number}", mark) for number in range(8)])
-        asyncio.run(_until_gone(day.service.location, day.operator, mark.encode()))
+        asyncio.run(_wait_while(day, lambda store: _is_stored(store, mark.encode())))
         assert day.shell.consume(CLICKS) == []
         day.shell.delete(CLICKS)
         self._has_expired = True
 
 
-async def _until_gone(location, login, mark):
+def _let_a_topic_be_joined(day):
+    payloads = [secrets.token_hex(8_000) for _ in range(3)]
+    day.shell.create(HISTORY, Topic())
+    for payload in payloads:
+        day.shell.produce(HISTORY, [("key", payload)])
+    asyncio.run(_wait_while(day, _is_unjoined))
+    assert [payload for _, payload in day.shell.consume(HISTORY)] == payloads
+    day.shell.delete(HISTORY)
+
+
+async def _is_unjoined(store):
+    for name in await store.list_logs():
+        with suppress(wp.Corrupt, wp.NotFound, wp.OutOfRange):
+            if name.startswith("stream."):
+                fold = await fold_of(store, await store.open_log(name))
+                for vcid, archive in fold.archives.items():
+                    if fold.vchannels[vcid].name == HISTORY:
+                        return all(one.messages == 1 for one in archive.slices)
+    return True
+
+
+async def _wait_while(day, condition):
+    location, login = day.service.location, day.operator
     # In mode quorum, the end of a log is read from the members' journals.
     connected = wp.connect(
         location.store, metadata=location.metadata, background=False, **login.settings
     )
     async with asyncio.timeout(TIMEOUT_S), connected as store:
-        while await _is_stored(store, mark):
+        while await condition(store):
             await asyncio.sleep(0.5)
 
 
