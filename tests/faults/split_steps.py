@@ -80,6 +80,10 @@ async def _die_if_asked(directory, step):
         for switch in switches:
             switch.write_text("0\n")
         await asyncio.Event().wait()
+    kill_this_member()
+
+
+def kill_this_member():
     own = os.getpid()
     # The member's journal is a child process.
     for pid in (*Path(f"/proc/{own}/task/{own}/children").read_text().split(), own):

@@ -163,7 +163,9 @@ async def _check_expiry(run, cluster, load):
     marks = {one.name.partition("-")[0].encode() for one in sent if one.topic in topics}
 
     def left():
-        return {path for path, data in _files(cluster.store) if any(one in data for one in marks)}
+        return {
+            path for path, data in stored_files(cluster.store) if any(one in data for one in marks)
+        }
 
     before = await _compacted(run, load)
     assert left()
@@ -174,7 +176,7 @@ async def _check_expiry(run, cluster, load):
     assert await _compacted(run, load) == before
 
 
-def _files(directory):
+def stored_files(directory):
     for folder, _, names in os.walk(directory):
         # A temporary file of a killed process is deleted only when it is a day old.
         for path in (Path(folder, name) for name in names if not name.startswith(TEMP_PREFIX)):
@@ -201,7 +203,7 @@ async def power_split(run, machine):
             await load.start()
             await run.under_way()
             machine.check_processes()
-            request = run.spawn(_order_a_split(load))
+            request = run.spawn(order_a_split(load))
         await run.until(lambda: machine.is_off, f"{step.name} is reached", poll_s=POLL_S)
         request.cancel()
         await machine.cut()
@@ -212,7 +214,7 @@ async def power_split(run, machine):
     await cut_repeatedly(run, machine, 1, [load], cluster)
 
 
-async def _order_a_split(load):
+async def order_a_split(load):
     """Split the log with the most partitions. A rebalance does nothing if they happen to be even."""
     async with load.connect() as client:
         slots, nodes = defaultdict(set), (await _describe(client)).nodes

@@ -12,7 +12,7 @@ from woodpecker.streaming import Standalone
 from woodpecker.testing.internal.rig import checker
 from woodpecker.testing.internal.rig.history import Rows
 from woodpecker.testing.internal.rig.load import record_of
-from woodpecker.testing.internal.rig.plan import STATE
+from woodpecker.testing.internal.rig.plan import EXPIRING, STATE
 
 
 class Backup:
@@ -21,7 +21,8 @@ class Backup:
     def __init__(self, run, cluster, load, name):
         self._run, self._cluster, self._load = run, cluster, load
         self.path = run.directory / name
-        self._promises = [row for row in load.history.in_order() if row[0] in ("sent", "committed")]
+        kinds = "sent", "committed", "trimmed"
+        self._promises = [row for row in load.history.in_order() if row[0] in kinds]
 
     async def take_amid_writes(self):
         """Let the clients write between the two looks at the logs, and return the backup's warning.
@@ -47,9 +48,10 @@ class Backup:
         for one in checker.violations(self._load.plan, Rows(tried + self._promises), contents):
             self._run.report.violations.append(replace(one, text=f"{self.path.name}: {one.text}"))
         names = {one.name for records in contents.native.values() for one in records}
+        names |= {name for *_, name, _ in Rows(self._promises).rows("trimmed")}
         kept = defaultdict(list)
         for sent in checker.promised(history):
-            if sent.topic != STATE:
+            if sent.topic not in (STATE, EXPIRING):
                 kept[sent.writer, sent.partition].append(sent.name in names)
         gaps = [lane for lane, found in kept.items() if found != sorted(found, reverse=True)]
         self._run.check(not gaps, f"{self.path.name} has no gaps: {gaps}", "loss")

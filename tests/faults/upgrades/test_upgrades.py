@@ -10,7 +10,13 @@ from tests.seeds import in_ci
 pytestmark = pytest.mark.timeout(900)
 
 ROLLING = [f"rolling-upgrade --release {release}" for release in RELEASES]
-OTHERS = ["upgrade-with-spares", "upgrade-uneven", "upgrade-roles", "roles-to-members"]
+OTHERS = [
+    "upgrade-with-spares",
+    "upgrade-uneven",
+    "upgrade-roles",
+    "roles-to-members",
+    "upgrade-to-joins",
+]
 
 
 @pytest.mark.parametrize("line", in_ci(ROLLING[-1:], ROLLING + OTHERS))
