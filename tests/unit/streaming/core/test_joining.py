@@ -54,6 +54,13 @@ def test_many_partitions_join_similar_slices_early_and_leave_larger_ones_alone()
     assert joins(a_fold(sizes, channels=1000)) == [60]
 
 
+def test_equal_partitions_merge_the_same_small_slices_whatever_their_goals():
+    fold = a_fold([125 * MB] * 3 + [124_800_000] + [24_000] * 20, channels=2)
+    for vcid in range(2):
+        runs = joining.runs_of(fold, vcid, DEFAULTS)
+        assert [len(run.slices) for run in runs if run.fate is Fate.MERGE] == [20]
+
+
 def test_old_slices_are_joined_unless_they_expire_soon_or_are_cold():
     sizes = [16 * MB] * 40
     assert joins(a_fold(sizes, level=8)) == []

@@ -10,7 +10,7 @@ same rate become due at different times.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import takewhile
 
 from woodpecker.streaming.core.archive import merging
@@ -82,7 +82,7 @@ def runs_of(
     first: int = 0,
     *,
     is_damaged: Callable[[Slice], bool] = lambda _: False,
-    cold_storages: Container[int] = (),
+    cold_storages: Collection[int] = (),
 ) -> Iterator[Run]:
     """Divide a channel's slices into runs, in order. Each run takes a bounded time to find.
 
@@ -115,7 +115,7 @@ class _Channel:
         settings: StreamSettings,
         now_us: int,
         is_damaged: Callable[[Slice], bool],
-        cold_storages: Container[int],
+        cold_storages: Collection[int],
     ) -> None:
         self._fold, self._vcid, self._settings, self._now_us = fold, vcid, settings, now_us
         self._is_damaged, self._cold_storages = is_damaged, cold_storages
@@ -132,8 +132,13 @@ class _Channel:
                 continue
             count, is_complete = self._group_length(slices[first : first + MOST_PARTS])
             group = slices[first : first + count]
-            yield from self._complete(group) if is_complete else self._growing(group)
-            first += count
+            if is_complete:
+                later = slices[first + count : first + count + merging.MOST]
+                runs = self._merges_across(group, later) or self._complete(group)
+            else:
+                runs = self._growing(group)
+            yield from runs
+            first += sum(len(run.slices) for run in runs)
 
     def _is_left_alone(self, one: Slice) -> bool:
         if _is_half_full(one, self._full_bytes, self._span_us) or self._is_damaged(one):
@@ -157,6 +162,19 @@ class _Channel:
             if total >= goal * self._full_bytes or span_us >= goal * self._span_us:
                 return count + 1, True
         return len(slices), len(slices) == MOST_PARTS
+
+    def _merges_across(self, group: tuple[Slice, ...], later: tuple[Slice, ...]) -> list[Run]:
+        """Return the runs up to a merge that would cross the end of a group, if there is one.
+
+        Channels share their reads only if they merge the slices of the same objects. Their groups
+        end at different places, so such a merge comes first.
+        """
+        if weight_of(group[-1]) >= self._settings.archive_block_bytes:
+            return []
+        following = takewhile(lambda one: not self._is_left_alone(one), later)
+        runs = self._merges((*group, *following))
+        runs = [run for run in runs if run.slices[0].first_offset <= group[-1].first_offset]
+        return runs if runs[-1].fate is Fate.MERGE else []
 
     def _complete(self, group: tuple[Slice, ...]) -> list[Run]:
         total, settings = sum(map(weight_of, group)), self._settings
