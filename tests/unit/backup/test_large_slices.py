@@ -253,3 +253,24 @@ async def test_a_backup_is_whole_although_its_objects_are_joined_away(read_only,
         expected = await everything(service.native, "t") if read_only else before
         async with here.restored() as store, service_on(store) as copy:
             assert await everything(copy.native, "t") == expected
+
+
+@on_virtual_time
+async def test_a_backup_keeps_messages_that_are_purged_during_it(monkeypatch):
+    async def purge():
+        if not (await archive_of(service, "t"))[2][0].first_offset:
+            await (await service.native.open_channel("t")).partition(0).trim(before[21][2])
+            await asyncio.sleep(300)
+
+    settings = replace(standalone.settings_for(None), archive_dead_age_ms=60_000)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+    async with one_slice() as (here, service):
+        before = await everything(service.native, "t")
+        during(monkeypatch, export._Export, "_write_segments", after=purge)
+        await here.back_up()
+        assert (await archive_of(service, "t"))[2][0].first_offset == 21
+        await bring_back(here, service, "t=old")
+        assert await everything(service.native, "old") == before
+        await here.back_up()
+        await bring_back(here, service, "t=new")
+        assert await everything(service.native, "new") == before[21:]

@@ -68,8 +68,8 @@ async def upgrade(cluster):
     await asyncio.sleep(10)
 
 
-async def cut_at(member, offset):
-    seq = (await entries_of(member))[offset // 3].seq + offset % 3
+async def cut_at(member, offset, entries=()):
+    seq = (entries or await entries_of(member))[offset // 3].seq + offset % 3
     cut = ExactCut(before=seq, offset=offset, removed_end=(seq - 1, 1))
     member.leader.sequencer.write_entry(cut, vcid=VCID)
 
@@ -189,3 +189,33 @@ async def test_a_start_that_follows_the_retention_age_causes_no_rewrite():
         await cut_at(member, 3)
         await asyncio.sleep(8)
         assert slices_of(member)[0] == first
+        # The slice will no longer expire, so it must be rewritten after all.
+        member.leader.sequencer.write_entry(Keep(retention_age_s=10**6), vcid=VCID)
+        await asyncio.sleep(8)
+        assert slices_of(member)[0].first_offset == 3
+
+
+@on_virtual_time
+async def test_a_trim_past_damage_is_purged_although_joins_keep_meeting_it(monkeypatch):
+    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
+    settings = SMALL | {"archive_built_bytes": 1400, "archive_dead_age_ms": 30_000}
+    async with shared_log(**settings) as (cluster, member, producing):
+        await fill(member, producing)
+        damaged, objects = slices_of(member)[0], cluster.log.objects
+        assert damaged.messages > 3
+        entries = await entries_of(member)
+        name = name_of(member.leader.sequencer.fold.archive_objects[damaged.token])
+        data = bytes(await objects.get(name))
+        await objects.delete(name)
+        await objects.put(name, data.replace(b"<1>", b"<?>"))
+        await upgrade(cluster)
+        assert member.leader.archive.damaged.count() == 1
+        await cut_at(member, 1, entries)
+        await asyncio.sleep(10)
+        requests = len(member.site.on_objects.requests)
+        await asyncio.sleep(5)
+        assert not [key for _, key in member.site.on_objects.requests[requests:] if name in key]
+        await cut_at(member, 3, entries)
+        await asyncio.sleep(10)
+        assert member.leader.archive.damaged.count() == 0
+        assert await archived(member) == [(at, message(at)) for at in range(3, 48)]

@@ -10,6 +10,7 @@ import pytest
 from tests.seeds import seeds
 from tests.unit.streaming.node.kit import until
 from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic
+from tests.unit.streaming.node.test_archive_joining import SMALL
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied
 
 from woodpecker.errors import Corrupt, Unavailable
@@ -192,3 +193,20 @@ async def test_a_large_slice_stays_whole_if_its_second_pass_fails_halfway(error,
         assert topic.archive == before
         monkeypatch.setattr(ArchiveStore, "entries", entries)
         assert await topic.settled(8) == naively(sent)
+
+
+@pytest.mark.parametrize("max_keys", [7, 100])
+@on_virtual_time
+async def test_compaction_is_turned_on_for_joined_slices(max_keys):
+    sent = [(b"%d" % (at % 31), b"%200d" % at if at % 7 else None) for at in range(48)]
+    async with a_topic(**SMALL, compaction_max_keys=max_keys) as topic:
+        await topic.cluster.create(topic.member, OTHER)
+        for at in range(0, len(sent), 3):
+            await (topic.kafka if at % 2 else topic.native)(*sent[at : at + 3])
+        await until(lambda: any(one.size_bytes >= 3000 for one in topic.archive.slices))
+        await topic.set_policy()
+        await until(lambda: topic.archive.clean_offset == len(sent), within_s=200)
+        assert await topic.settled(0) == naively(sent)
+        assert max(one.size_bytes for one in topic.archive.slices) < 2000
+        await topic.set_policy(delete_retention_ms=0)
+        assert await topic.settled() == naively(sent, keeps_tombstones=False)

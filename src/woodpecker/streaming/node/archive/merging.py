@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from itertools import groupby
 from operator import attrgetter
 
@@ -89,14 +89,14 @@ class Merger:
             start = self._purges.look(vcid, is_inherited=is_inherited)
             if start is not None and leader.runtime.monotonic_ms() < until_ms:
                 one, policy = fold.archives[vcid].slices[0], fold.policies.of(vcid)
-                if not leader.archive.damaged.has(one):
-                    try:
-                        async with self._streaming(one.size_bytes):
-                            with suppress(Abandoned):
-                                await self._purges.purge(vcid, one, start, policy, pace)
-                    except NotWritten as error:
-                        # The disk may still have room for the smaller slices of other channels.
-                        refusal = error
+                try:
+                    async with self._streaming(one.size_bytes):
+                        await self._purges.purge(vcid, one, start, policy, pace)
+                except Abandoned:
+                    self._purges.note_abandoned(vcid, start)
+                except NotWritten as error:
+                    # The disk may still have room for the smaller slices of other channels.
+                    refusal = error
             if number % STEP_SLICES == 0:
                 await leader.runtime.sleep_ms(0)
         if refusal is not None:

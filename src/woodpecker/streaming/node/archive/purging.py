@@ -10,6 +10,7 @@ from msgspec import Struct, structs
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec.slices import PLAIN, BlockInfo, Entry, decode_block, decode_index
 from woodpecker.streaming.core.archive import purging
+from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.node.archive.joining import Abandoned, Join
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
@@ -25,6 +26,8 @@ class _Trimmed(Struct):
         start, seq: its first offset at the last look, and a seq below which that was recorded.
         done: the start for which nothing is left to do.
         is_expiring: the last purge found only messages that had expired.
+        age_s: the retention age by which it judged them.
+        abandoned: the start of the last purge that was given up.
     """
 
     due_ms: float | None
@@ -32,6 +35,8 @@ class _Trimmed(Struct):
     seq: int
     done: int = -1
     is_expiring: bool = False
+    age_s: int | None = None
+    abandoned: int = -1
 
 
 class Purges:
@@ -59,7 +64,10 @@ class Purges:
         earlier, is_durable = known.start, known.seq <= leader.sequencer.acked
         if is_durable and start != earlier:
             known.start, known.seq = start, fold.next_seq
-        if start == known.done:
+        if known.is_expiring and known.age_s != limits_of(fold, vcid)[0]:
+            known.done, known.is_expiring = -1, False
+        # Damage may lie below the start, so each new start is tried in spite of it [C576].
+        if start == known.done or (earlier == known.abandoned and leader.archive.damaged.has(one)):
             return None
         if known.due_ms is None:
             wait_ms = purging.patience_ms(vcid, leader.settings, is_inherited=is_inherited)
@@ -73,6 +81,7 @@ class Purges:
     ) -> None:
         """Remove a slice's messages below an offset that ``look`` returned. Raises: as ``Join``."""
         sequencer, join = self._leader.sequencer, Join(self._leader, pace, vcid, (one,), policy)
+        known = self._trimmed[vcid]
         rows = await join.index_of(one)
         border = sum(row.end_offset <= start for row in rows)
         entries = await _entries(join, one, rows[border])
@@ -82,6 +91,7 @@ class Purges:
         if (rest := await _rest_of(kept[0], start, pace)) is not None:
             kept[0] = rest
             ticks.append(rest.tick + (start - 1 - rest.offset if rest.kind == PLAIN else 0))
+        age_s, _ = limits_of(sequencer.fold, vcid)
         is_expiring = bool(ticks) and purging.has_expired(
             sequencer.fold, vcid, ticks[-1], sequencer.age_clock_us
         )
@@ -93,8 +103,12 @@ class Purges:
             head = list(zip(decode_index(index, first), blocks, strict=True))
             later = await _counted_from(join, one, rows, border + 1, pace)
             await join.write((first, later), [(one, rows[border + 1 :])], head)
-        known = self._trimmed[vcid]
         known.due_ms, known.done, known.is_expiring = None, start, is_expiring
+        known.age_s = age_s
+
+    def note_abandoned(self, vcid: int, start: int) -> None:
+        """Do not repeat a purge with this start while its slice counts as damaged."""
+        self._trimmed[vcid].abandoned = start
 
 
 async def _entries(join: Join, one: Slice, row: BlockInfo) -> list[Entry]:
