@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 
 from woodpecker.host.allocator import heap_trimmer
+from woodpecker.host.garbage import GARBAGE
 from woodpecker.host.memory import available_bytes
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Histogram
@@ -15,6 +16,8 @@ YOUNG_MS = 250.0
 # A full collection follows after this many times the duration of the last, within these bounds.
 FULL_FACTOR = 10_000
 FULL_LEAST_MS, FULL_MOST_MS = 120_000.0, 3_600_000.0
+# This much known garbage is collected early, after the requests that still use it have ended.
+MUCH_GARBAGE_BYTES, GARBAGE_WAIT_MS = 50_000_000, 10_000.0
 
 
 async def measure_loop_lag(runtime: Runtime, observer: Observer) -> None:
@@ -33,12 +36,23 @@ async def collect_garbage(runtime: Runtime) -> None:
     collection that finally comes has to visit everything that was created meanwhile.
     """
     full_due_ms = runtime.monotonic_ms() + FULL_LEAST_MS
+    early_due_ms: float | None = None
+    # A server has just collected what its start left behind.
+    GARBAGE.size_bytes = 0
     trim_heap = heap_trimmer(available_bytes())
     while True:
         await runtime.sleep_ms(YOUNG_MS)
         trim_heap()
         begun_ms = runtime.monotonic_ms()
-        if begun_ms < full_due_ms:
+        if early_due_ms is None and GARBAGE.size_bytes >= MUCH_GARBAGE_BYTES:
+            GARBAGE.size_bytes, early_due_ms = 0, begun_ms + GARBAGE_WAIT_MS
+        if early_due_ms is not None and begun_ms >= early_due_ms:
+            early_due_ms = None
+            # A server freezes all that exists after its start, which includes its first leaders.
+            gc.unfreeze()
+            gc.collect()
+            gc.freeze()
+        elif begun_ms < full_due_ms:
             gc.collect(1)
         else:
             gc.collect()

@@ -22,6 +22,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.host.garbage import GARBAGE
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability import names
 from woodpecker.observability.names import Counter, Histogram
@@ -60,6 +61,7 @@ RETRY_MS = 500.0
 KEPT_WRITE_FAULTS = 3
 PATIENCE_MS = 30_000.0  # how long an opening retries while a store is unreachable
 PROOF_PATIENCE_MS = 5_000.0
+SLICE_MEMORY_BYTES = 1_000
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -339,7 +341,7 @@ class PchannelOwner:
     async def _retry_while_unavailable(self, work: Callable[[], Awaitable[Event]]) -> Event:
         """Run ``work``, retrying for up to 30 s while a store is unreachable. Raises: CannotOpen."""
         runtime = self._context.runtime
-        until_ms = runtime.monotonic_ms() + PATIENCE_MS
+        until_ms, has_warned = runtime.monotonic_ms() + PATIENCE_MS, False
         while True:
             try:
                 return await work()
@@ -347,6 +349,9 @@ class PchannelOwner:
                 self.fault = self._cause = str(error)
                 if runtime.monotonic_ms() >= until_ms:
                     raise CannotOpen(str(error)) from error
+                if not has_warned:
+                    has_warned = True
+                    _log.warning("%s cannot be opened yet; retrying: %s", self.name, error)
             except WoodpeckerError as error:
                 raise CannotOpen(str(error)) from error
             await runtime.sleep_ms(RETRY_MS)
@@ -547,6 +552,7 @@ class PchannelOwner:
             leader.sequencer.end(NotWritten("this owner leaves"))
             leader.leave(max(self.machine.wanted, leader.term))
             await leader.close()
+            GARBAGE.size_bytes += SLICE_MEMORY_BYTES * leader.sequencer.fold.archives.count_slices()
         self.leader = self._writer = self._upkeep = self._log = None
         self._splitting = self._cleanup = None
         self._progress = Progress()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
+import weakref
 
 import msgspec
 import pytest
@@ -20,6 +22,8 @@ from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.client.objects import LogObjects
 from woodpecker.errors import Corrupt, OutcomeUnknown
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.server import pauses
 from woodpecker.streaming.codec import checkpoint
 from woodpecker.streaming.codec.rows import to_wire
 from woodpecker.streaming.core import steps
@@ -180,8 +184,7 @@ async def test_checkpoints_and_trims_do_not_wait_for_a_sweep(op, fault, monkeypa
         assert await read(cluster, member, 1) == [b"a"]
 
 
-@on_virtual_time
-async def test_an_outdated_listing_harms_no_object_that_is_named_or_pending(monkeypatch):
+async def sweep_with_outdated_listings(monkeypatch):
     pages_of = dead_objects.pages_of
 
     async def slow_pages(*args):
@@ -200,11 +203,70 @@ async def test_an_outdated_listing_harms_no_object_that_is_named_or_pending(monk
                 await producing.put(payload)
                 await asyncio.sleep(3)
             await asyncio.sleep(SETTLE_S)
-            assert await objects_of(cluster) == {*named_by(member), archive.name_of(new.stored)}
+            needed = {*named_by(member), archive.name_of(new.stored)}
+            assert await objects_of(cluster) >= needed, "lost"
+            assert await objects_of(cluster) == needed
         assert await read(cluster, member, 20) == sent
         member.leader.sequencer.write_entry(Delete(), vcid=VCID)
         await asyncio.sleep(SETTLE_S)
         assert await objects_of(cluster) == set()
+
+
+@on_virtual_time
+async def test_an_outdated_listing_harms_no_object_that_is_named_or_pending(monkeypatch):
+    await sweep_with_outdated_listings(monkeypatch)
+
+
+@pytest.mark.parametrize("ignored", ["pending", "fold"])
+@on_virtual_time
+async def test_a_sweep_with_a_planted_bug_loses_an_object(ignored, monkeypatch):
+    """Both conditions of [C550] are needed."""
+    notice = dead_objects.DeadObjects.notice
+
+    def careless(self):
+        with monkeypatch.context() as patch:
+            if ignored == "pending":
+                patch.setattr(self._leader.archive, "pending", set())
+            else:
+                patch.setattr(self._leader.sequencer.fold, "archive_objects", {})
+            notice(self)
+
+    monkeypatch.setattr(dead_objects.DeadObjects, "notice", careless)
+    with pytest.raises(AssertionError, match="lost"):
+        await sweep_with_outdated_listings(monkeypatch)
+
+
+@on_virtual_time
+async def test_a_log_that_cannot_load_its_checkpoint_says_so_at_once(caplog):
+    async with shared_log() as (cluster, member, producing):
+        await producing.put(b"a")
+        await cluster.release(member)
+        successor = await cluster.node("next")
+        successor.site.on_objects.script("get", Fault.UNAVAILABLE, key=checkpoints.PREFIX, times=3)
+        await cluster.assign(successor)
+        (warning,) = [text for text in caplog.messages if "cannot be opened yet" in text]
+        assert checkpoints.PREFIX in warning
+
+
+@on_virtual_time
+async def test_a_former_leaders_slices_leave_memory_although_they_were_frozen(monkeypatch):
+    monkeypatch.setattr(pauses, "MUCH_GARBAGE_BYTES", 1)
+    async with shared_log() as (cluster, _, producing):
+        await producing.put(b"a")
+        await asyncio.sleep(SETTLE_S)
+        successor = await cluster.node("next")
+        await cluster.assign(successor)
+        archives = weakref.ref(successor.leader.sequencer.fold.archives)
+        assert archives().count_slices()
+        # A server does this once it has started.
+        gc.freeze()
+        collecting = asyncio.create_task(pauses.collect_garbage(cluster.runtime))
+        try:
+            await cluster.release(successor)
+            await until(lambda: archives() is None, within_s=30)
+        finally:
+            gc.unfreeze()
+            await cancel_and_wait(collecting)
 
 
 def test_a_split_of_many_slices_may_take_longer(monkeypatch):
@@ -228,3 +290,27 @@ def test_a_split_of_many_slices_may_take_longer(monkeypatch):
     monkeypatch.setattr(splitting, "SLICES_A_SECOND", 1)
     monkeypatch.setattr(splitting, "put_first_checkpoint", put_slowly)
     run_cluster(scenario, members=2, archive_interval_ms=1000, archive_min_age_ms=1000)
+
+
+def test_a_child_purges_an_inherited_slice_beside_a_queue():
+    async def scenario(cluster):
+        channel = (await cluster.client.create_channel("t", partitions=2)).partition(1)
+        vcid, sent = channel._info.vcid, [b"<%d>" % n for n in range(8)]
+        async with channel.producer() as producer:
+            for payload in sent:
+                await producer.send(payload)
+        found = [one async for one in channel.consume(end="tail")]
+        async with channel.subscribe("jobs", shared=True, start="earliest") as jobs:
+            await anext(jobs)
+        await asyncio.sleep(5)
+        await cluster.grow(2)
+        await channel.trim(found[3].position)
+        await cluster.split("p0", n1=[vcid])
+        (fold,) = [one.sequencer.fold for name, one in cluster.leaders.items() if name != "p0"]
+        assert fold.archives[vcid].slices[0].first_offset < 3
+        await until(lambda: fold.archives[vcid].slices[0].first_offset == 3, within_s=60)
+        async with channel.subscribe("jobs", shared=True) as jobs:
+            assert sorted([bytes((await anext(jobs)).payload) for _ in range(5)]) == sent[3:]
+
+    quick = {"archive_interval_ms": 1000, "archive_min_age_ms": 1000}
+    run_cluster(scenario, members=2, archive_dead_age_ms=900_000, **quick)
