@@ -27,6 +27,7 @@ from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.archive.records import Replacement
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.features import JOINS
@@ -83,6 +84,12 @@ async def one_slice():
 async def test_a_large_slice_is_backed_up_and_restored(kind, level, tmp_path):
     async with one_slice() as (here, service):
         before = await everything(service.native, "t")
+        leader, vcid, (only,) = await archive_of(service, "t")
+        # Without these notes of a compaction, the next one could drop a tombstone too early [C63].
+        noted = structs.replace(only, tombstones_us=5, has_unreadable=True)
+        policies = {vcid: leader.sequencer.fold.policies.of(vcid)}
+        assert leader.archive.replace([Replacement(vcid, (only.place,), (noted,))], [], policies)
+        await asyncio.sleep(1)
         if kind == "place":
             await here.back_up()
             assert (await here.back_up()).sent_bytes < LARGE_BYTES
@@ -96,8 +103,9 @@ async def test_a_large_slice_is_backed_up_and_restored(kind, level, tmp_path):
         await records.change(FEATURES, lambda _: Features(level=level))
         await bring_back(here, service, "t=copy", source=source)
         assert await everything(service.native, "copy") == before
-        largest = max(one.size_bytes for one in (await archive_of(service, "copy"))[2])
-        assert (largest > LARGE_BYTES) == (level == JOINS)
+        _, _, copies = await archive_of(service, "copy")
+        assert (max(one.size_bytes for one in copies) > LARGE_BYTES) == (level == JOINS)
+        assert {(one.tombstones_us, one.has_unreadable) for one in copies} == {(5, True)}
 
 
 @on_virtual_time
