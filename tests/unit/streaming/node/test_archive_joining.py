@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.unit.streaming.core.test_joining import a_fold
 from tests.unit.streaming.node.kit import VCID, until
 from tests.unit.streaming.node.test_archive_rounds import (
     OTHER,
@@ -23,6 +24,7 @@ from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import ExactCut, Keep
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import store
+from woodpecker.streaming.node.archive.merge_planner import MergePlanner
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
@@ -90,6 +92,15 @@ async def test_slices_are_joined_once_and_their_neighbours_are_not_moved(object_
         assert [size >= 3000 for size in sizes] == [True] * 2 + [False] * 4
         assert archive.written_bytes < sum(sizes) + sum(sizes[:2]) + 400
         assert (archive.figures.unsettled_slices, archive.figures.merging.size_bytes) == (5, 0)
+
+
+@on_virtual_time
+async def test_a_due_join_does_not_part_a_merge_from_those_that_share_its_reads():
+    async with shared_log(archive_block_bytes=256 << 10) as (_, member, _):
+        planner = MergePlanner(member.leader, compacted=False)
+        planner._fold, planner.since_tick = a_fold([130_000_000] * 4 + [24_000] * 20, channels=2), 0
+        jobs = [(job.vcid, job.is_merge, job.turn) for job in await planner.fresh_jobs()]
+        assert jobs == [(0, False, 0), (0, True, 0), (1, True, 0)]
 
 
 @BUILT_OR_STREAMED

@@ -37,11 +37,11 @@ class Work(Enum):
     JOINING_OLD = auto()  # never has a debt, so its share stays gentle [C564]
 
 
-# The debts, in objects, between which the share rises, and the share that it reaches. Merging and
-# compaction find a whole interval's work at once, so more debt is normal for them.
+# The debts, in objects, between which the share rises, and the share that it reaches. A pass of
+# merging begins with about 16 objects, and must keep its pace until most of them are done.
 _RISES: dict[Work, tuple[float, float, float]] = {
     Work.COPYING: (1, 4, 0.9),
-    Work.MERGING: (4, 64, 0.5),
+    Work.MERGING: (1, 8, 0.5),
     Work.COMPACTING: (0.25, 4, 0.5),
     Work.JOINING_OLD: (0, 1, GENTLE_SHARE),
 }

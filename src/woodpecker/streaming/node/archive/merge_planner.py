@@ -25,7 +25,7 @@ class Job(Struct, frozen=True):
 
     Attributes:
         policy: the channel's policy when the job was planned [C52].
-        turn: the number of jobs that the channel has before this one.
+        turn: the number of jobs of the same kind that the channel has before this one.
     """
 
     vcid: int
@@ -117,6 +117,7 @@ class MergePlanner:
     async def _plan(self, vcid: int, known: _Progress) -> list[Job]:
         slices, policy = self._fold.archives[vcid].slices, self._fold.policies.of(vcid)
         jobs: list[Job] = []
+        turns = Counter[Fate]()
         # A compaction can shrink any slice, so none is settled for good.
         is_settled, known.unsettled = not self._compacted, 0
         for fate, old in self._runs(vcid, known.offset):
@@ -131,8 +132,9 @@ class MergePlanner:
                 known.unsettled += len(old)
                 if fate is not Fate.WAITING:
                     jobs.append(
-                        Job(vcid, old, _size_of(old), policy, fate is Fate.MERGE, len(jobs))
+                        Job(vcid, old, _size_of(old), policy, fate is Fate.MERGE, turns[fate])
                     )
+                    turns[fate] += 1
             if is_settled:
                 known.offset = last.end_offset
             await self._count(len(old))
