@@ -24,7 +24,8 @@ from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import ExactCut, Keep
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import store
-from woodpecker.streaming.node.archive.merge_planner import MergePlanner
+from woodpecker.streaming.node.archive.merge_planner import Job, MergePlanner
+from woodpecker.streaming.node.archive.merging import Merger
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
@@ -101,6 +102,16 @@ async def test_a_due_join_does_not_part_a_merge_from_those_that_share_its_reads(
         planner._fold, planner.since_tick = a_fold([130_000_000] * 4 + [24_000] * 20, channels=2), 0
         jobs = [(job.vcid, job.is_merge, job.turn) for job in await planner.fresh_jobs()]
         assert jobs == [(0, False, 0), (0, True, 0), (1, True, 0)]
+
+
+@on_virtual_time
+async def test_merges_share_their_reads_even_if_only_some_become_settled():
+    async with shared_log(archive_slice_bytes=6000) as (_, member, _):
+        jobs = [
+            Job(vcid, a_fold([size] * 10).archives[0].slices, 10 * size, Policy(), is_merge=True)
+            for vcid, size in ((VCID, 299), (OTHER, 301))
+        ]
+        assert [*map(len, Merger(member.leader, compacted=False)._portions(jobs))] == [2]
 
 
 @BUILT_OR_STREAMED

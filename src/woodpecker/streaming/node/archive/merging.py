@@ -170,8 +170,10 @@ class Merger:
             sizes[job.vcid] += job.size_bytes
 
         def kind(job: Job) -> tuple[bool, bool]:
-            # A settled slice would have to move when its neighbours are joined.
-            return job.is_join, will_be_settled(fold, job.vcid, job.old, settings)
+            # A settled slice would have to move when its neighbours are joined. Merges accept that,
+            # because apart from each other they would read every small slice with its own request.
+            is_apart = not job.is_merge and will_be_settled(fold, job.vcid, job.old, settings)
+            return job.is_join, is_apart
 
         for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
             shared = sorted((job for vcid in vcids for job in by_vcid[vcid]), key=self._rank)
