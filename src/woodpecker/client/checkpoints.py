@@ -12,7 +12,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
 from woodpecker.errors import Corrupt
 from woodpecker.runtime.pace import Pace
-from woodpecker.segments.prefetch import closing
+from woodpecker.runtime.prefetch import closing
 
 
 async def scan_blocks(

@@ -13,8 +13,8 @@ from woodpecker.core.keeping import FORGET_ALL, floor_of
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.staleness import Evidence, Stage
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.base import KeepsSegments
-from woodpecker.segments.prefetch import closing
 
 Location = tuple[Kind, str]
 """A kind of segment, and the URL of a storage."""

@@ -32,7 +32,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.cursors import StoredCursor
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectInfo, ObjectStore
 
 MOVED_TRIES = 8

@@ -20,7 +20,7 @@ from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
-from woodpecker.segments.prefetch import closing
+from woodpecker.runtime.prefetch import closing
 from woodpecker.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20

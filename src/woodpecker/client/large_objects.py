@@ -8,8 +8,8 @@ from typing import Any
 
 from woodpecker.codec.checksum import Checksum
 from woodpecker.errors import Corrupt
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import Buffer
 
 LARGE_BYTES = 64 << 20

@@ -10,9 +10,9 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import Backoff
 from woodpecker.segments.base import LaggingSource
-from woodpecker.segments.prefetch import closing
 
 # This is long enough for another member to take over the log of a dead one.
 CONFIRMATION_MS = 30_000

@@ -30,8 +30,8 @@ from woodpecker.core.reading import (
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.observability.base import SILENT
 from woodpecker.observability.names import Counter, Event, Gauge
+from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.base import BlockSource
-from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 
 # How many times in a row the blocks named by an unchanged manifest may be missing.

@@ -22,8 +22,8 @@ from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
-from woodpecker.segments.prefetch import closing
 from woodpecker.segments.sealed import is_padded
 from woodpecker.storage.base import ObjectStore, WideStream
 

@@ -25,9 +25,9 @@ from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, OutOfRan
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import SegmentRef
-from woodpecker.segments.prefetch import closing
 
 HOLD_TRIES = 12  # with the pauses between them, they take up to 11 s
 DROP_SEGMENTS = 256  # the most that one change of the manifest removes

@@ -27,7 +27,7 @@ from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.pace import Pace
-from woodpecker.segments.prefetch import PrefetchLoad, closing
+from woodpecker.runtime.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadAhead
 from woodpecker.storage.base import ObjectStore
 

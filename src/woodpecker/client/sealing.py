@@ -43,9 +43,9 @@ from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown
 from woodpecker.host.memory import Loan
 from woodpecker.observability.names import Counter, Event, Histogram, Span
 from woodpecker.runtime.pace import Pace
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import ScansFile, SegmentRef
-from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 from woodpecker.segments.sealed import is_padded
 from woodpecker.storage.base import ObjectStore, WideStream

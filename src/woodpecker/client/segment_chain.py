@@ -30,10 +30,10 @@ from woodpecker.core.staleness import may_be_forgotten
 from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Span
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
 from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
-from woodpecker.segments.prefetch import closing
 
 DEFAULT_CUT_BYTES = 4 << 20  # used until a segment is open and provides its own
 

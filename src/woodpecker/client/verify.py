@@ -27,7 +27,7 @@ from woodpecker.core.transitions import check
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Event, Span
-from woodpecker.segments.prefetch import closing
+from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead
 
 MOVED_TRIES = 8  # re-reads of the manifest without any progress

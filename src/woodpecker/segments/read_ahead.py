@@ -14,8 +14,8 @@ from woodpecker.core.window import (
     after_request,
 )
 from woodpecker.host.memory import READ_AHEAD, Loan
+from woodpecker.runtime.prefetch import PrefetchLoad, Width, closing, in_width
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import PrefetchLoad, Width, closing, in_width
 
 T = TypeVar("T")
 

@@ -18,9 +18,9 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import End, Sealed, Segment
 from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS
 from woodpecker.errors import Corrupt
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import SegmentRef
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 

@@ -19,9 +19,9 @@ from woodpecker.codec.header import parse_header
 from woodpecker.core.backup_catalog import Chunk
 from woodpecker.core.manifest import Segment
 from woodpecker.errors import Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.segments.prefetch import closing
 from woodpecker.storage.base import Buffer, ObjectInfo
 
 UPLOAD_TRIES = 4

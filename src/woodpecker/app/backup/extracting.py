@@ -16,8 +16,8 @@ from woodpecker.client.large_objects import Checker, ReadRange, in_parts
 from woodpecker.codec.block import Buffer
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.slices import Entry, decode_block

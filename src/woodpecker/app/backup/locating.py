@@ -17,8 +17,8 @@ from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.system import refuse_on_windows
 from woodpecker.runtime.file_pool import run_on_path
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
-from woodpecker.segments.prefetch import closing
 from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.cloud_config import store_address

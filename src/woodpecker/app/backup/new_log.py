@@ -34,9 +34,9 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import closing
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive.records import ArchiveObject, Slice

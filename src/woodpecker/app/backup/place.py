@@ -33,10 +33,10 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_pool
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import Buffer, ObjectStore
 from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.local_files import is_disk_full

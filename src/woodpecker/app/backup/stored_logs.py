@@ -20,8 +20,8 @@ from woodpecker.codec import records
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.core.manifest import Segment
 from woodpecker.errors import Corrupt
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.core.backup.restoring import is_within
 from woodpecker.streaming.core.fold import Fold

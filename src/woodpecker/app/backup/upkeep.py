@@ -20,7 +20,7 @@ from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.creating import ensure_object
 
 # A process that was paused may write a deleted version again. It notices that as long as a listing

@@ -18,7 +18,7 @@ from woodpecker.core.relinking import Link
 from woodpecker.core.staleness import Stage
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.segments.prefetch import closing
+from woodpecker.runtime.prefetch import closing
 
 
 @dataclass(slots=True, kw_only=True)

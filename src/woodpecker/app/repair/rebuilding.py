@@ -22,8 +22,8 @@ from woodpecker.core.register import Register
 from woodpecker.core.service_logs import may_be_used
 from woodpecker.core.transitions import apply
 from woodpecker.errors import Corrupt, NotFound, Unavailable
+from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.base import SegmentRef
-from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead
 
 

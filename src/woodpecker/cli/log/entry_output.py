@@ -21,7 +21,7 @@ from woodpecker.client.entry import Entry
 from woodpecker.client.log import Log
 from woodpecker.core.reading import MAX_PAUSE_MS
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.segments.prefetch import closing
+from woodpecker.runtime.prefetch import closing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,12 +14,12 @@ from functools import partial
 from woodpecker.codec import endmark, keys
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Next, SegmentRef
 from woodpecker.segments.object.gaps import check_gap
 from woodpecker.segments.object.tail import ObjectTail
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 

@@ -26,6 +26,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import (
@@ -38,7 +39,6 @@ from woodpecker.segments.object.link import BucketLink
 from woodpecker.segments.object.reader import ObjectSource
 from woodpecker.segments.object.tail import Tails
 from woodpecker.segments.object.writer import ObjectSegmentWriter
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectStore
 
 READS_AT_ONCE = 32

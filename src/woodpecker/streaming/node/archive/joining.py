@@ -11,8 +11,8 @@ from functools import partial
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.waves import in_pool
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.streaming.codec.slices import BlockInfo, check_block, decode_index, joined_slice
 from woodpecker.streaming.core.archive.pacing import MERGE_READS
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice

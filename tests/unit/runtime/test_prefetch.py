@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
+from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 
 
 class Counting(SystemRuntime):
