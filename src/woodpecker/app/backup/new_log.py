@@ -12,8 +12,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
-from msgspec import structs
-
 from woodpecker.app.backup.extracting import SliceReader
 from woodpecker.client.continuation import create_continuation
 from woodpecker.client.environment import Environment
@@ -171,7 +169,7 @@ class ArchiveWriter:
 
     async def add_divided(self, vcid: int, reader: SliceReader, slice_bytes: int) -> None:
         """Add the messages of a large slice as slices of this size."""
-        made, old = self.slices[vcid], reader.of
+        made = self.slices[vcid]
         first = len(made)
         async with closing(reader.entries()) as blocks:
             async for entries, compression in blocks:
@@ -179,11 +177,7 @@ class ArchiveWriter:
                     await self.add_entry(vcid, entry, slice_bytes, compression)
         if vcid in self._writers:
             self._finish(vcid)
-        # The next compaction needs these notes to judge tombstones [C63].
-        made[first:] = [
-            structs.replace(one, tombstones_us=old.tombstones_us, has_unreadable=old.has_unreadable)
-            for one in made[first:]
-        ]
+        made[first:] = [one.with_notes_of(reader.of) for one in made[first:]]
 
     async def add_entry(
         self, vcid: int, entry: Entry, slice_bytes: int, compression: int = NONE
