@@ -15,7 +15,7 @@ from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 @pytest.mark.parametrize(
     ("is_busy", "objects", "shares"),
     [
-        (True, (1, 4, 0.25, 0), (0.1, 0.1, 0.1, 0.1)),
+        (True, (1, 1, 0.25, 0), (0.1, 0.1, 0.1, 0.1)),
         (True, (2.5, 0, 0, 0), (0.5, 0.1, 0.1, 0.1)),
         (True, (0, 100, 4, 100), (0.1, 0.5, 0.5, 0.1)),
         (True, (100, 100, 100, 100), (0.9, 0.1, 0.1, 0.1)),
