@@ -40,10 +40,19 @@ def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
     core.runtime = runtime
     server: grpc.aio.Server = object.__new__(import_module("grpc.aio._server").Server)
     vars(server).update(_loop=loop, _server=core)
-    for one in gc.get_objects():
-        if type(one) is _cygrpc.PollerCompletionQueue:
-            _drain_wakeups(one, loop)
+    pollers = _pollers()
+    if not pollers and gc.get_freeze_count():
+        # The program has used gRPC and then frozen its objects, which hides them from the search.
+        gc.unfreeze()
+        pollers = _pollers()
+        gc.freeze()
+    for one in pollers:
+        _drain_wakeups(one, loop)
     return server
+
+
+def _pollers() -> list[Any]:
+    return [one for one in gc.get_objects() if type(one) is _cygrpc.PollerCompletionQueue]
 
 
 def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> None:
