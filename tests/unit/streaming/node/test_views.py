@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -40,6 +41,8 @@ async def reference(cluster: Cluster, vcid: int, where: Where = ANYTHING) -> lis
         for piece in pieces_of(batch, "log"):
             delivery = assembly.feed(piece.meta, piece)
             outgoing = None if delivery is None else outgoing_of(delivery, where, NO_STOP)
+            if isinstance(outgoing, Iterator):
+                outgoing = next((result for _, result in outgoing if result is not None), None)
             if outgoing is not None:
                 messages = outgoing.messages
                 for i, payload in enumerate(messages.payloads):
