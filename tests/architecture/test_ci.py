@@ -41,6 +41,7 @@ TOO_COSTLY = {
     "test_fight_on_nodes",
     "test_javas_client_of_version_3",
     "test_kafkajs_reads_a_compacted_topic",
+    "test_kills_after_every_step_of_a_join_lose_nothing",
     "test_kills_during_archiving_and_compaction",
     "test_kills_with_workers_in_python_and_java",
     "test_load_spreads_and_nothing_is_lost_while_members_come_and_go",
