@@ -74,7 +74,7 @@ def container_steps():
 
 def container():
     steps, _ = container_steps()
-    assert json.loads(steps["ENTRYPOINT"]) == ["woodpecker"]
+    assert json.loads(steps["ENTRYPOINT"]) == ["tini", "-s", "--", "woodpecker"]
     assert {"9092", "7400"} <= set(steps["EXPOSE"].split())
     return [Launch(json.loads(steps["CMD"]), {}, ["localhost"], [9092], [(7400, "/metrics")])]
 

@@ -120,6 +120,9 @@ def test_the_image_serves_kafka_and_keeps_its_messages_in_the_volume(debian, tmp
         wait_for(lambda: not responds("http://127.0.0.1:7400/healthz"), log.read_text)
 
     assert run(*inside, "id", "-u") == "10001"
+    imports = run(*inside, "sh", "-c", "python -v -c 'import woodpecker.server.roles.member' 2>&1")
+    assert "member.cpython" in imports
+    assert not re.findall(r"code object from \S+\.py$", imports, re.MULTILINE), "stale bytecode"
     with private_network():
         with default_command():
             produce_and_consume(KAFKA, "orders")
