@@ -117,9 +117,12 @@ class KafkaServer:
         bound = []
         for listener in listeners:
             make = Acceptor(functools.partial(self._accept, listener.name), self._accepting)
+            # Like the other ports, "::" takes IPv4 too. That needs a second socket on the same port.
+            owns_port = listener.port and [one.port for one in listeners].count(listener.port) == 1
+            host = None if listener.host == "::" and owns_port else listener.host
             try:
                 server = await asyncio.get_running_loop().create_server(
-                    make, listener.host, listener.port, start_serving=False, backlog=BACKLOG
+                    make, host, listener.port, start_serving=False, backlog=BACKLOG
                 )
                 self._servers.append(server)
                 make.server = server

@@ -1,8 +1,11 @@
 """A Kafka port belongs to one server from the moment that it is bound."""
 
+import socket
+
 import pytest
 
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.ports import free_port
 from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
 from woodpecker.runtime.runtime import SystemRuntime
 
@@ -21,3 +24,14 @@ async def test_two_servers_that_start_together_do_not_both_get_a_port():
 def test_off_among_addresses_is_explained():
     with pytest.raises(InvalidRequest, match="cannot be combined"):
         parse_listener("off")
+
+
+@pytest.mark.parametrize("hosts", [["::"], ["::", "127.0.0.1"], ["127.0.0.1", "::"]])
+async def test_the_ipv6_wildcard_takes_ipv4_unless_another_listener_has_its_port(hosts):
+    server, port = KafkaServer(SystemRuntime()), free_port()
+    try:
+        await server.listen([Listener(name=host, host=host, port=port) for host in hosts])
+        with socket.socket() as client:
+            assert client.connect_ex(("127.0.0.1", port)) == 0
+    finally:
+        await server.close()
