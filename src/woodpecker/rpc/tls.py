@@ -131,12 +131,7 @@ def warn_if_unlisted(access: Access, address: str) -> None:
         trusting = _filled(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), Access(tls_ca=access.tls_cert))
         trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         serving = _filled(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), replace(access, tls_ca=None))
-        forth, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client = trusting.wrap_bio(back, forth, server_hostname=host)
-        server = serving.wrap_bio(forth, back, server_side=True)
-        for side in (client, server, client):
-            with suppress(ssl.SSLWantReadError):
-                side.do_handshake()
+        _shake_hands(trusting, serving, host)
     except ssl.SSLCertVerificationError as error:
         if kind := _MISMATCHES.get(error.verify_code):
             _log.warning(
@@ -147,6 +142,33 @@ def warn_if_unlisted(access: Access, address: str) -> None:
     except (InvalidRequest, OSError, ValueError) as error:
         # This check only gives advice, so it must not keep a server from starting.
         _log.debug("the certificate cannot be checked against %s: %s", address, error)
+
+
+def own_certificate_problem(access: Access, address: str) -> str:
+    """Return why a member with the same files could not connect to this one, or "".
+
+    Raises: InvalidRequest: a file is invalid, or the certificate has expired.
+    """
+    trusting, serving = client_context(access), server_context(access)
+    if trusting is None or serving is None:
+        return ""
+    if not access.asks_certificates:
+        serving.verify_mode = ssl.CERT_NONE
+    try:
+        _shake_hands(trusting, serving, parse_address(address, "--advertise")[0])
+    except ssl.SSLError as error:
+        return str(getattr(error, "verify_message", error)).rstrip(".")
+    return ""
+
+
+def _shake_hands(trusting: ssl.SSLContext, serving: ssl.SSLContext, host: str) -> None:
+    """Make a handshake in memory. Raises: ssl.SSLError."""
+    forth, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = trusting.wrap_bio(back, forth, server_hostname=host)
+    server = serving.wrap_bio(forth, back, server_side=True)
+    for side in (client, server, client, server):
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
 
 
 async def why_refused(host: str, port: int, access: Access) -> str:

@@ -47,6 +47,7 @@ class StreamSettings:
         0  # the first start waits for so many, at most 15 s; 0: 3 s after the first one
     )
     balance_interval_ms: int = 60_000  # how long an imbalance must last before logs move or split
+    settle_ms: int = 10_000  # how long a new member must be fit before logs are spread to it
     transaction_keep_alive_ms: int = 10_000  # 1 to 60 s
     transaction_max_age_ms: int = 15 * 60_000
     # The largest message travels as a transaction, so its key and properties must fit as well.

@@ -113,7 +113,7 @@ def _of_node(node: NodeInfo, with_journal: set[str]) -> Iterator[Need]:
         return
     if not node.is_alive:
         advice = (
-            "Restart it, or remove it from the cluster if it will not return."
+            "Restart it, and read its log if it does not join. Remove it only if it will not return."
             if node.pchannels or node.frozen or member_of(name) in with_journal
             else "It has no journal, so it will be forgotten automatically. You can also do that now."
         )

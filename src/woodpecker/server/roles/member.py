@@ -10,6 +10,7 @@ final records.
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Mapping
 from dataclasses import replace
@@ -37,6 +38,7 @@ from woodpecker.server.roles.journal_child import JournalChild
 from woodpecker.server.roles.journal_owner import check_owner, read_if_present
 from woodpecker.server.roles.kafka import KafkaRole
 from woodpecker.server.roles.readiness import until_serving
+from woodpecker.server.roles.rollout import RolloutRole
 from woodpecker.server.roles.streaming import (
     Ready,
     StreamingRole,
@@ -128,7 +130,10 @@ def remembered_name(directory: Path) -> str:
 class JoiningRole:
     """The ``Role`` that claims the member's name, before the streaming and journal roles start."""
 
-    def __init__(self, settings: MemberSettings, streaming: StreamingRole) -> None:
+    def __init__(
+        self, settings: MemberSettings, streaming: StreamingRole, rollout: RolloutRole
+    ) -> None:
+        self._rollout = rollout
         self._settings = settings
         self._streaming = streaming
         self.journal: JournalChild | None = None
@@ -148,6 +153,7 @@ class JoiningRole:
             )
         if (directory := settings.directory) is not None:
             await process.patiently(lambda: check_owner(directory, serving.store))
+        await process.patiently(lambda: self._rollout.until_accepted(process))
         store = await process.store()
         keyring = await keyring_of(process, serving.access)
         dialer = make_dialer(process.runtime, serving.access, keyring)
@@ -230,8 +236,9 @@ class MemberProcess(process.Process[Ready]):
             http_tls=serving.http_tls,
             access=serving.access,
         )
-        self._streaming = streaming = StreamingRole(serving)
-        joining = JoiningRole(settings, streaming)
+        rollout = RolloutRole(serving, os.environ)
+        self._streaming = streaming = StreamingRole(rollout.settings)
+        joining = JoiningRole(settings, streaming, rollout)
         roles: list[Role] = [joining, streaming]
         kafka = None
         if serving.kafka is not None:
@@ -239,7 +246,7 @@ class MemberProcess(process.Process[Ready]):
             kafka = KafkaRole(replace(serving.kafka, usual=usual), streaming)
             # Before the journal, which takes longer: others name this member to clients as soon as it takes part.
             roles.append(kafka)
-        roles += [JournalRole(joining), WorkersRole(streaming, kafka)]
+        roles += [JournalRole(joining), WorkersRole(streaming, kafka), rollout]
 
         def ready() -> Ready:
             told = "" if kafka is None else kafka.address

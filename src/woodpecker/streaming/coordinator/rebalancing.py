@@ -165,8 +165,10 @@ class Rebalancer:
         is_lagging = any(map(balancer.is_lagging, self._assigner.records().values()))
         if is_lagging or not (balancer.policy.balance and self._context.may_decide()):
             return
-        wait_ms = self._context.settings.balance_interval_ms
-        self._watch, occasion = spreading.due(self._watch, now_ms, wait_ms)
+        settings = self._context.settings
+        self._watch, occasion = spreading.due(
+            self._watch, now_ms, settings.balance_interval_ms, settings.settle_ms
+        )
         if occasion is not None:
             most_splits = self._splits_left() if self._may_split_unasked() else 0
             self._start(*spreading.steps_for(occasion, self._logs(), balancer.zones(), most_splits))

@@ -16,6 +16,7 @@ from woodpecker.streaming.core.cluster import spreading
 from woodpecker.streaming.core.cluster.placement import deal, logs_in_use
 from woodpecker.streaming.core.cluster.rebalancing import plan, shares
 from woodpecker.streaming.core.cluster.traffic import rates_in
+from woodpecker.streaming.settings import DEFAULTS
 
 BUSY = dict.fromkeys(range(1, 13), 10_000)
 
@@ -26,7 +27,7 @@ class Coordinator:
     def __init__(self, logs):
         self.logs, self.watch, self.now_ms = logs, spreading.Watch(), 0
 
-    def run(self, nodes, seconds):
+    def run(self, nodes, seconds, settle_ms=DEFAULTS.settle_ms):
         """Let time pass with these nodes, and return the kinds of the steps."""
         kinds, found = [], shares(self.logs, nodes, ())
         for _ in range(0, seconds, 5):
@@ -34,7 +35,7 @@ class Coordinator:
             partitions = {one.node: one.before for one in found}
             traffic = {one.node: one.before_bytes_s for one in found}
             watch = spreading.with_load(watch, partitions, traffic, self.now_ms)
-            self.watch, occasion = spreading.due(watch, self.now_ms, 60_000)
+            self.watch, occasion = spreading.due(watch, self.now_ms, 60_000, settle_ms)
             if occasion is not None:
                 steps, _ = spreading.steps_for(occasion, self.logs)
                 self.logs = applied(self.logs, steps)
@@ -68,6 +69,11 @@ def test_a_member_that_keeps_crashing_gets_nothing_and_delays_only_splits():
     for nodes in ["abcd", "acd"] * 30:
         cluster.run(nodes, 5)
     assert sorted(log.node for log in cluster.logs.values()) == ["a", "c"]
+
+
+def test_a_member_gets_no_log_until_it_has_settled():
+    cluster = Coordinator(loaded(logs_of(("a", 6), ("a", 6)), BUSY))
+    assert [cluster.run("ab", seconds, settle_ms=30_000) for seconds in (30, 5)] == [[], ["move"]]
 
 
 def test_short_bursts_move_nothing():

@@ -17,7 +17,6 @@ from woodpecker.streaming.core.cluster.rebalancing import IDLE_PART, LogLoad, pl
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.requests.splits import RebalanceStep
 
-SETTLE_MS = 10_000
 RETRY_MS = 300_000
 MOVE_ABOVE, SPLIT_ABOVE = 1.25, 1.5  # shares
 
@@ -73,9 +72,11 @@ def with_load(
     )
 
 
-def due(watch: Watch, now_ms: float, wait_ms: float) -> tuple[Watch, Occasion | None]:
+def due(
+    watch: Watch, now_ms: float, wait_ms: float, settle_ms: float
+) -> tuple[Watch, Occasion | None]:
     """Return the occasion for a plan if there is one, and restart the waits that have ended."""
-    settled_ms = now_ms - min(SETTLE_MS, wait_ms)
+    settled_ms = now_ms - min(settle_ms, wait_ms)
     nodes = sorted(node for (node, _), since in watch.joined.items() if since <= settled_ms)
     if watch.changed_ms <= settled_ms:
         return replace(watch, changed_ms=math.inf), Occasion(nodes=nodes, has_changed=True)
