@@ -11,8 +11,8 @@
 # Whoever knows WOODPECKER_SECRET may do everything. If the pod's role gives no access to the
 # bucket, add AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to the same Secret.
 #
-# Kafka clients in the cluster connect to woodpecker:9092 and log in with that user's key
-# (SASL_PLAINTEXT, SCRAM-SHA-512). Native clients connect to woodpecker:7300. For Kafka clients
+# Kafka clients in the cluster connect to woodpecker-bootstrap:9092 and log in with that user's key
+# (SASL_PLAINTEXT, SCRAM-SHA-512). Native clients connect to its port 7300. For Kafka clients
 # outside the cluster, see outside.yaml.
 #
 # For TLS and the console, render the chart with the values in docs/guides/kubernetes.md, using
@@ -44,6 +44,18 @@ spec:
   ports:
     - {name: channels, port: 7300}
     - {name: journal, port: 7100}
+    - {name: kafka, port: 9092}
+    - {name: http, port: 7400}
+---
+# This address never changes, and leads only to members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: woodpecker-bootstrap
+spec:
+  selector: {app: woodpecker}
+  ports:
+    - {name: channels, port: 7300}
     - {name: kafka, port: 9092}
     - {name: http, port: 7400}
 ---
@@ -89,10 +101,11 @@ spec:
           labelSelector:
             matchLabels: {app: woodpecker}
       securityContext:
+        fsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: woodpecker
           image: "woodpecker:0.4.0.dev0"
@@ -102,6 +115,7 @@ spec:
             - --name=$(POD_NAME)
             - --dir=/var/lib/woodpecker
             - --advertise=$(POD_NAME).woodpecker.$(POD_NAMESPACE).svc
+            - "--host=0.0.0.0"
             - --kafka=0.0.0.0:9092
             - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
             - --http=0.0.0.0:7400
@@ -115,6 +129,10 @@ spec:
             # so neither consumers nor the placement of replicas can take it into account.
             - name: WOODPECKER_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - {name: WOODPECKER_SECRET_FILE, value: /etc/woodpecker/secret/secret}
+            # A new pod joins only if the ready members accept it, and then waits for DNS caches.
+            - {name: ROLLOUT_READY_MEMBERS, value: "woodpecker-bootstrap.$(POD_NAMESPACE).svc:7400"}
+            - {name: ROLLOUT_SETTLE_MS, value: "30000"}
           envFrom:
             - secretRef: {name: "woodpecker"}
           ports:
@@ -123,6 +141,11 @@ spec:
             - {name: kafka, containerPort: 9092}
             - {name: kafka-outside, containerPort: 9094}
             - {name: http, containerPort: 7400}
+          startupProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 150
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
@@ -134,16 +157,31 @@ spec:
             failureThreshold: 6
           # A member sizes its buffers by the memory limit, so it requests all of it.
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: journal, mountPath: /var/lib/woodpecker}
             - {name: tmp, mountPath: /tmp}
+            - {name: secret, mountPath: /etc/woodpecker/secret, readOnly: true}
       volumes:
+        - name: secret
+          secret:
+            secretName: "woodpecker"
+            defaultMode: 0440
+            # OLD_SECRET exists only while the secret is being rotated.
+            optional: true
+            items:
+              - {key: WOODPECKER_SECRET, path: secret}
+              - {key: OLD_SECRET, path: secret.old}
         - name: tmp
           emptyDir: {}
   volumeClaimTemplates:

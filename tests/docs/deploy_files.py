@@ -116,7 +116,7 @@ def compose_with_console():
 
 def kubernetes_objects():
     objects = yaml.safe_load_all((DEPLOY / "kubernetes/woodpecker.yaml").read_text())
-    return {one["kind"]: one for one in objects}
+    return {one["kind"]: one for one in objects if one["metadata"]["name"] == "woodpecker"}
 
 
 def kubernetes():
@@ -140,7 +140,9 @@ def pod_launch(stateful_set, number, secret, kafka_ports):
     template, pod = stateful_set["spec"]["template"], f"{stateful_set['metadata']['name']}-{number}"
     (member,) = template["spec"]["containers"]
     ports = {port["name"]: port["containerPort"] for port in member["ports"]}
-    checks = [member[name]["httpGet"] for name in ("readinessProbe", "livenessProbe")]
+    checks = [
+        member[name]["httpGet"] for name in ("startupProbe", "readinessProbe", "livenessProbe")
+    ]
     probes = [(ports[check["port"]], check["path"]) for check in checks]
     probes.append((int(template["metadata"]["annotations"]["prometheus.io/port"]), "/metrics"))
     fields = {"metadata.name": pod, "metadata.namespace": "default"}
@@ -148,6 +150,8 @@ def pod_launch(stateful_set, number, secret, kafka_ports):
     env = dict(secret)
     for one in member["env"]:
         env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+    # Without Kubernetes there is no Service to ask, and no volume with the secret.
+    del env["ROLLOUT_READY_MEMBERS"], env["WOODPECKER_SECRET_FILE"]
     args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
     domains = f"{stateful_set['spec']['serviceName']}.default.svc", env["OUTSIDE_DOMAIN"]
     schemes = {check.get("scheme", "HTTP").lower() for check in checks}

@@ -14,12 +14,12 @@ MANIFESTS = sorted((DEPLOY / "kubernetes").glob("*.yaml"))
 DIVIDER = "# The rest of this file is generated from deploy/helm by `make manifests`.\n"
 
 
-def helm(*words):
+def helm(*words, chart=CHART):
     """Return what a command prints for the chart, or raise ValueError with Helm's complaint."""
     program = find_program("helm")
     if program is None:
         raise ProgramMissing("no helm: make servers")
-    argv = [program, *words, CHART]
+    argv = [program, *words, chart]
     done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=60)
     if done.returncode:
         raise ValueError(done.stdout + done.stderr)

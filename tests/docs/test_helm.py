@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 import shutil
+import subprocess
 
 import pytest
 import yaml
 from tests.docs.deploy_files import pod_launch
-from tests.docs.manifests import MANIFESTS, generated, helm
+from tests.docs.manifests import CHART, MANIFESTS, generated, helm
 from tests.docs.test_deploy import address_of, check_serves_kafka
 from tests.processes import clean_env
 
@@ -60,7 +61,7 @@ def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tm
     assert not {"replicas", "volumeClaimTemplates"} & members["spec"].keys()
     assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
     (container,) = pod["containers"]
-    assert [one["name"] for one in container["volumeMounts"]] == ["tmp"]
+    assert [one["name"] for one in container["volumeMounts"]] == ["tmp", "secret"]
     assert "--expected-nodes=1" in container["args"]
     assert not any(word.startswith("--dir") for word in container["args"])
     launch = pod_launch(members, 0, {"WOODPECKER_SECRET": "0123456789abcdef" * 4}, [9092])
@@ -103,6 +104,7 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
         ("oauth.userClaim=azp", "oauth.userClaim needs both"),
         ("oauth.issuer=https://127.0.0.1:1,oauth.audiences={a}", "only over TLS"),
         ("tls.http=true", "tls.http needs a certificate"),
+        ("enabled=false", "only in a parent chart"),
         ("members=null", "members is missing"),
         (f"{SCALING},autoscaling.minMembers=9", "above autoscaling.maxMembers"),
         (f"{SCALING},extraArgs={{--dir=/tmp}}", "cannot have --dir"),
@@ -184,6 +186,7 @@ def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
     assert sorted(one["kind"] for one in objects) == [
         "PodDisruptionBudget",
         "Service",
+        "Service",
         "StatefulSet",
     ]
     assert not {"affinity", "topologySpreadConstraints"} & pod.keys()
@@ -196,7 +199,7 @@ def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp
     assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
     (container,) = pod["containers"]
     assert container["envFrom"] == [{"secretRef": {"name": "store"}}]
-    (volume,) = (one for one in pod["volumes"] if "secret" in one)
+    (volume,) = (one for one in pod["volumes"] if one["name"] == "tls")
     assert volume["secret"]["secretName"] == "certificate"
     (mount,) = (one for one in container["volumeMounts"] if one["name"] == volume["name"])
     files = make_certificates(tmp_path, addresses=(address_of(0),))
@@ -212,3 +215,69 @@ def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp
     launch.console = "ops.example.com"
     launch.env = {k: v.replace(mount["mountPath"], str(tmp_path)) for k, v in launch.env.items()}
     check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
+
+
+@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13"])
+def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(commit, tmp_path):
+    archive = subprocess.check_output(["git", "archive", commit, "."], cwd=CHART)
+    (old := tmp_path / "old").mkdir()
+    subprocess.run(["tar", "-x"], input=archive, cwd=old, check=True)
+    # With --reuse-values, the old defaults replace the new ones.
+    shutil.copy(old / "values.yaml", new := shutil.copytree(CHART, tmp_path / "new"))
+    before, reused, after = (
+        {
+            (one["kind"], one["metadata"]["name"]): one["spec"]
+            for one in yaml.safe_load_all(helm("template", "events", "--set=image=a", chart=chart))
+        }
+        for chart in (old, new, CHART)
+    )
+    assert reused == after
+    was, now = (
+        one["StatefulSet", "events"].pop("template")["spec"]["containers"][0]
+        for one in (before, after)
+    )
+    assert before == {name: after[name] for name in before}
+    assert set(now["args"]) == {*was["args"], "--host=0.0.0.0"}
+    assert all(was[key] == now[key] for key in ("envFrom", "resources", "securityContext"))
+    # A pinned older image would refuse a setting that it does not know.
+    added = [one["name"] for one in now["env"] if one not in was["env"]]
+    assert [name for name in added if name.startswith("WOODPECKER_")] == ["WOODPECKER_SECRET_FILE"]
+
+
+def test_a_companys_policies_can_be_met():
+    _, _, pod = rendered(
+        "resources.limits.cpu=500m,resources.limits.memory=1Gi,assignedUserId=true,"
+        "podSecurityContext.runAsGroup=0,securityContext.readOnlyRootFilesystem=false,"
+        "extraEnv[0].name=A,extraVolumes[0].name=a,extraVolumeMounts[0].name=a,mountSecret=false"
+    )
+    (container,) = pod["containers"]
+    sizes = {"cpu": "500m", "memory": "1Gi"}
+    assert container["resources"] == {"requests": sizes, "limits": sizes}
+    assert pod["securityContext"].keys() == {"runAsNonRoot", "runAsGroup", "seccompProfile"}
+    assert container["securityContext"]["readOnlyRootFilesystem"] is False
+    assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
+    assert container["env"][-1] == {"name": "A"}
+    for volumes in pod["volumes"], container["volumeMounts"]:
+        assert {one["name"] for one in volumes} - {"journal"} == {"tmp", "a"}
+    assert "SECRET_FILE" not in str(container)
+
+
+def test_ipv6_applies_to_every_port_and_service():
+    objects, _, pod = rendered(f"{EVERYTHING},ipv6=true")
+    assert "0.0.0.0" not in str(pod)
+    assert "--host=::" in pod["containers"][0]["args"]
+    policies = {one["spec"]["ipFamilyPolicy"] for one in objects if one["kind"] == "Service"}
+    assert policies == {"PreferDualStack"}
+
+
+def test_as_a_dependency_it_can_be_turned_off_and_leave_the_releases_name_to_its_parent(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/woodpecker")
+    needs = [{"name": "woodpecker", "version": "*", "condition": "woodpecker.enabled"}]
+    parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": needs}
+    (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(parent))
+    values = f"{EVERYTHING},{SCALING},enabled=true,fullnameOverride=events".split(",")
+    options = [f"--set=woodpecker.{value}" for value in values]
+    text = helm("template", "shop", "--set=global.team=a", *options, chart=tmp_path)
+    assert "serviceName: events" in text
+    assert "shop" not in text
+    assert not helm("template", "shop", "--set=woodpecker.enabled=false", chart=tmp_path).strip()

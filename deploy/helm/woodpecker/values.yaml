@@ -1,5 +1,11 @@
 # docs/guides/kubernetes.md explains how to install this chart.
 
+# A parent chart can name this as the dependency's condition.
+enabled: true
+# Replaces the release's name in all objects. Set it in a parent chart that uses that name itself.
+# Never change it later, because the members would get new names and empty volumes.
+fullnameOverride: ""
+
 # Build it from deploy/container/Containerfile.
 image: woodpecker:0.4.0.dev0
 imagePullSecrets: []
@@ -21,7 +27,24 @@ autoscaling:
 
 # The Secret whose keys become environment variables. It needs WOODPECKER_STORE and
 # WOODPECKER_SECRET, and may hold the bucket's credentials. The chart never creates it.
-existingSecret: woodpecker
+# The default is woodpecker. Releases that share a store form one cluster, so `helm install` refuses
+# the default if another release uses it. `helm template` and Argo CD cannot check that.
+existingSecret: ""
+# Members read WOODPECKER_SECRET from a file, so that it can change while they run. Turn this off
+# if the Secret lacks that key.
+mountSecret: true
+
+bucket:
+  # A ConfigMap whose ca.crt is the CA of a private S3 server. Pods read it when they start.
+  caConfigMap: ""
+
+# A pod that joins running members stays unready and gets no logs back for this long. Clients may
+# still have its old address, which does not answer: CoreDNS and Java cache addresses for 30 seconds,
+# and librdkafka tries to connect for as long. Members still fail over to it at once.
+settleSeconds: 30
+
+# Listens on IPv6 as well as IPv4. With an image of 0.3.0 or older, Kafka's ports then lose IPv4.
+ipv6: false
 
 # An existing service account whose role gives access to the bucket.
 serviceAccountName: ""
@@ -29,6 +52,12 @@ serviceAccountName: ""
 # On AKS, a pod gets that role only with the label azure.workload.identity/use: "true".
 podLabels: {}
 podAnnotations: {}
+
+# These keys replace the chart's own, which satisfy the restricted Pod Security Standard.
+podSecurityContext: {}
+securityContext: {}
+# Leaves runAsUser and fsGroup to the platform, as OpenShift requires.
+assignedUserId: false
 
 # These choose the machines, and are passed to the pods as they are.
 nodeSelector: {}
@@ -92,8 +121,14 @@ outside:
 
 cpu: "1"
 memory: 2Gi
+# Requests and limits that override cpu and memory. A request that is missing equals its limit.
+resources: {}
 storage: 20Gi
 storageClassName: ""
 
 # More arguments for `woodpecker up`, such as --linger-ms=250.
 extraArgs: []
+# These are passed to the pods as they are.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

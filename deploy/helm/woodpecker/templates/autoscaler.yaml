@@ -1,3 +1,4 @@
+{{- $name := include "woodpecker.name" . }}
 {{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
 {{- if $scaling.enabled }}
 {{- if gt (int $scaling.minMembers) (int $scaling.maxMembers) }}
@@ -11,9 +12,9 @@
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
 spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ .Release.Name }}}
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ $name }}}
   minReplicas: {{ $scaling.minMembers }}
   maxReplicas: {{ $scaling.maxMembers }}
   metrics:

@@ -1,3 +1,4 @@
+{{- $name := include "woodpecker.name" . }}
 {{- if (.Values.console).enabled }}
 {{- if not (or .Values.tls.http .Values.console.behindTlsProxy) }}
 {{- fail "console.enabled would send keys and messages unencrypted: set tls.http=true, or console.behindTlsProxy=true if a proxy terminates TLS" }}
@@ -10,9 +11,12 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-console
+  name: {{ $name }}-console
 spec:
-  selector: {app: {{ .Release.Name }}}
+  {{- if $.Values.ipv6 }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
+  selector: {app: {{ $name }}}
   # A login is valid for 12 hours, and only on the member that accepted it.
   sessionAffinity: ClientIP
   sessionAffinityConfig:
@@ -20,9 +24,9 @@ spec:
   ports:
     - {name: {{ include "woodpecker.http" . }}, port: 7400}
 {{- else }}
-{{- range $name := list "hosts" "write" "behindTlsProxy" }}
-{{- if get ($.Values.console | default dict) $name }}
-{{- fail (printf "console.%s needs console.enabled=true" $name) }}
+{{- range $key := list "hosts" "write" "behindTlsProxy" }}
+{{- if get ($.Values.console | default dict) $key }}
+{{- fail (printf "console.%s needs console.enabled=true" $key) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- $name := include "woodpecker.name" . }}
 {{- if .Values.outside.domain }}
 {{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
 {{- range until (int (ternary $scaling.maxMembers .Values.members (not (empty $scaling.enabled)))) }}
@@ -5,15 +6,18 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $.Release.Name }}-{{ . }}-outside
+  name: {{ $name }}-{{ . }}-outside
   {{- with $.Values.outside.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
+  {{- if $.Values.ipv6 }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   type: LoadBalancer
   # A member can lead partitions a few seconds before its journal is ready.
   publishNotReadyAddresses: true
-  selector: {statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ . }}}
+  selector: {statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }}}
   ports:
     - {name: kafka-outside, port: 9094}
 {{- end }}

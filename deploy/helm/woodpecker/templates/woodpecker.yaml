@@ -1,12 +1,21 @@
+{{- $name := include "woodpecker.name" . }}
+{{- $secret := include "woodpecker.secret" . }}
+{{- /* With --reuse-values, the values that an older chart lacked are missing. */}}
+{{- $mountSecret := ne (toString .Values.mountSecret) "false" }}
+{{- $settleSeconds := .Values.settleSeconds | default 30 }}
+{{- $any := ternary "[::]" "0.0.0.0" (not (empty .Values.ipv6)) }}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail "enabled=false works only in a parent chart that names it as this dependency's condition" }}
+{{- end }}
 {{- $http := include "woodpecker.http" . }}
 {{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
 {{- if and .Values.tls.http (not .Values.tls.existingSecret) }}
 {{- fail "tls.http needs a certificate: set tls.existingSecret" }}
 {{- end }}
 {{- $oauth := .Values.oauth | default dict }}
-{{- range $name, $value := omit $oauth "issuers" }}
+{{- range $key, $value := omit $oauth "issuers" }}
 {{- if and $value (not (and $oauth.issuer $oauth.audiences)) }}
-{{- fail (printf "oauth.%s needs both oauth.issuer and oauth.audiences" $name) }}
+{{- fail (printf "oauth.%s needs both oauth.issuer and oauth.audiences" $key) }}
 {{- end }}
 {{- end }}
 {{- if and $oauth.issuer (not .Values.tls.existingSecret) }}
@@ -23,37 +32,55 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
-  labels: {app: {{ .Release.Name }}}
+  name: {{ $name }}
+  labels: {app: {{ $name }}}
 spec:
   clusterIP: None
+  {{- if $.Values.ipv6 }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   # Members find one another before they are ready.
   publishNotReadyAddresses: true
-  selector: {app: {{ .Release.Name }}}
+  selector: {app: {{ $name }}}
   ports:
     - {name: channels, port: 7300}
     - {name: journal, port: 7100}
     - {name: kafka, port: 9092}
     - {name: {{ $http }}, port: 7400}
 ---
+# This address never changes, and leads only to members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-bootstrap
+spec:
+  {{- if $.Values.ipv6 }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
+  selector: {app: {{ $name }}}
+  ports:
+    - {name: channels, port: 7300}
+    - {name: kafka, port: 9092}
+    - {name: {{ $http }}, port: 7400}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ $name }}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
 spec:
   {{- if not $scaling.enabled }}
   replicas: {{ required "members is missing: set it, or autoscaling.enabled" .Values.members }}
   {{- end }}
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ $name }}
   podManagementPolicy: Parallel
   {{- if not $scaling.enabled }}
   # A journal may hold what is nowhere else yet.
@@ -62,14 +89,14 @@ spec:
     whenScaled: Retain
   {{- end }}
   selector:
-    matchLabels: {app: {{ .Release.Name }}}
+    matchLabels: {app: {{ $name }}}
   template:
     metadata:
       {{- if hasKey .Values.podLabels "app" }}
       {{- fail "podLabels cannot set app, because the chart finds its pods by that label" }}
       {{- end }}
       labels:
-        {{- merge (dict "app" .Release.Name) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (dict "app" $name) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
         {{- $scraping := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7400" }}
         {{- if .Values.tls.http }}
@@ -108,7 +135,7 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {app: {{ .Release.Name }}}
+                matchLabels: {app: {{ $name }}}
         {{- end }}
       {{- end }}
       {{- if .Values.zones.spread }}
@@ -121,13 +148,14 @@ spec:
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: {{ if $scaling.enabled }}ScheduleAnyway{{ else }}DoNotSchedule{{ end }}
           labelSelector:
-            matchLabels: {app: {{ .Release.Name }}}
+            matchLabels: {app: {{ $name }}}
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        {{- $pod := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
+        {{- if not .Values.assignedUserId }}
+        {{- $pod = merge $pod (dict "runAsUser" 10001 "fsGroup" 10001) }}
+        {{- end }}
+        {{- include "woodpecker.overlay" (list $pod .Values.podSecurityContext) | nindent 8 }}
       containers:
         - name: woodpecker
           image: {{ .Values.image | quote }}
@@ -140,17 +168,18 @@ spec:
             {{- else }}
             - --expected-nodes={{ $scaling.minMembers }}
             {{- end }}
-            - --advertise=$(POD_NAME).{{ .Release.Name }}.$(POD_NAMESPACE).svc
-            - --kafka=0.0.0.0:9092
+            - --advertise=$(POD_NAME).{{ $name }}.$(POD_NAMESPACE).svc
+            - "--host={{ trimAll "[]" $any }}"
+            - --kafka={{ $any }}:9092
             {{- if .Values.outside.domain }}
-            - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
+            - --kafka=outside@{{ $any }}:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
             {{- end }}
-            - --http=0.0.0.0:7400
+            - --http={{ $any }}:7400
             {{- if .Values.tls.http }}
             - --http-tls=on
             {{- end }}
             {{- if (.Values.console).enabled }}
-            {{- $service := printf "%s-console.%s.svc" .Release.Name .Release.Namespace }}
+            {{- $service := printf "%s-console.%s.svc" $name .Release.Namespace }}
             - --console-hosts={{ prepend (.Values.console.hosts | default list) $service | join "," }}
             - --console={{ if .Values.console.write }}write{{ else }}read{{ end }}
             {{- end }}
@@ -178,9 +207,9 @@ spec:
             - {name: WOODPECKER_TLS_CERT, value: /etc/woodpecker/tls/tls.crt}
             - {name: WOODPECKER_TLS_KEY, value: /etc/woodpecker/tls/tls.key}
             {{- end }}
-            {{- range $name, $value := dict "ISSUER" $oauth.issuer "AUDIENCE" (join "," $oauth.audiences) "USER_CLAIM" $oauth.userClaim "JWKS_URL" $oauth.jwksUrl "AUDIENCE_CLAIM" $oauth.audienceClaim "GROUPS_CLAIM" $oauth.groupsClaim }}
+            {{- range $key, $value := dict "ISSUER" $oauth.issuer "AUDIENCE" (join "," $oauth.audiences) "USER_CLAIM" $oauth.userClaim "JWKS_URL" $oauth.jwksUrl "AUDIENCE_CLAIM" $oauth.audienceClaim "GROUPS_CLAIM" $oauth.groupsClaim }}
             {{- if $value }}
-            - {name: WOODPECKER_STREAMING_OAUTH_{{ $name }}, value: {{ quote $value }}}
+            - {name: WOODPECKER_STREAMING_OAUTH_{{ $key }}, value: {{ quote $value }}}
             {{- end }}
             {{- end }}
             {{- with $oauth.issuers }}
@@ -189,8 +218,22 @@ spec:
             {{- if $oauth.caConfigMap }}
             - {name: WOODPECKER_STREAMING_OAUTH_CA, value: /etc/woodpecker/oauth/ca.crt}
             {{- end }}
+            {{- if $mountSecret }}
+            - {name: WOODPECKER_SECRET_FILE, value: /etc/woodpecker/secret/secret}
+            {{- end }}
+            {{- if (.Values.bucket).caConfigMap }}
+            - {name: SSL_CERT_FILE, value: /etc/woodpecker/bucket/ca.crt}
+            # The public authorities stay trusted.
+            - {name: SSL_CERT_DIR, value: /etc/ssl/certs}
+            {{- end }}
+            # A new pod joins only if the ready members accept it, and then waits for DNS caches.
+            - {name: ROLLOUT_READY_MEMBERS, value: "{{ $name }}-bootstrap.$(POD_NAMESPACE).svc:7400"}
+            - {name: ROLLOUT_SETTLE_MS, value: "{{ mul $settleSeconds 1000 }}"}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           envFrom:
-            - secretRef: {name: {{ .Values.existingSecret | quote }}}
+            - secretRef: {name: {{ quote $secret }}}
           ports:
             - {name: channels, containerPort: 7300}
             - {name: journal, containerPort: 7100}
@@ -199,6 +242,11 @@ spec:
             - {name: kafka-outside, containerPort: 9094}
             {{- end }}
             - {name: {{ $http }}, containerPort: 7400}
+          startupProbe:
+            httpGet: {path: /healthz, port: {{ $http }}{{ if .Values.tls.http }}, scheme: HTTPS{{ end }}}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 150
           readinessProbe:
             httpGet: {path: /readyz, port: {{ $http }}{{ if .Values.tls.http }}, scheme: HTTPS{{ end }}}
             periodSeconds: 2
@@ -210,12 +258,10 @@ spec:
             failureThreshold: 6
           # A member sizes its buffers by the memory limit, so it requests all of it.
           resources:
-            requests: {cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }}}
-            limits: {memory: {{ .Values.memory }}}
+            {{- include "woodpecker.resources" . | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+            {{- include "woodpecker.overlay" (list $container .Values.securityContext) | nindent 12 }}
           volumeMounts:
             {{- if not $scaling.enabled }}
             - {name: journal, mountPath: /var/lib/woodpecker}
@@ -227,7 +273,34 @@ spec:
             {{- if $oauth.caConfigMap }}
             - {name: oauth, mountPath: /etc/woodpecker/oauth, readOnly: true}
             {{- end }}
+            {{- if $mountSecret }}
+            - {name: secret, mountPath: /etc/woodpecker/secret, readOnly: true}
+            {{- end }}
+            {{- if (.Values.bucket).caConfigMap }}
+            - {name: bucket, mountPath: /etc/woodpecker/bucket, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- if $mountSecret }}
+        - name: secret
+          secret:
+            secretName: {{ quote $secret }}
+            defaultMode: 0440
+            # OLD_SECRET exists only while the secret is being rotated.
+            optional: true
+            items:
+              - {key: WOODPECKER_SECRET, path: secret}
+              - {key: OLD_SECRET, path: secret.old}
+        {{- end }}
+        {{- with (.Values.bucket).caConfigMap }}
+        - name: bucket
+          configMap: {name: {{ quote . }}}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- with $oauth.caConfigMap }}
         - name: oauth
           configMap: {name: {{ quote . }}}
