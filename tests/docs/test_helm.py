@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import re
 import shutil
+import socket
 import subprocess
+from pathlib import Path
 
 import pytest
 import yaml
 from tests.docs.deploy_files import pod_launch
+from tests.docs.kafka_client import produce_and_consume
 from tests.docs.manifests import CHART, MANIFESTS, generated, helm
-from tests.docs.test_deploy import address_of, check_serves_kafka
-from tests.processes import clean_env
+from tests.docs.test_deploy import WOODPECKER, address_of, check_serves_kafka, responds
+from tests.docs.test_deploy_running import need, private_network, wait_for
+from tests.processes import clean_env, running
 
 from woodpecker.config import SETTINGS
 from woodpecker.streaming.auth import issuer, issuer_settings
@@ -281,3 +285,20 @@ def test_as_a_dependency_it_can_be_turned_off_and_leave_the_releases_name_to_its
     assert "serviceName: events" in text
     assert "shop" not in text
     assert not helm("template", "shop", "--set=woodpecker.enabled=false", chart=tmp_path).strip()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hosts", [["[::1]", "127.0.0.1"], ["127.0.0.1"]], ids=["both", "disabled"])
+def test_with_ipv6_every_port_serves_the_families_that_the_pod_has(hosts, tmp_path):
+    need("ip", "iproute2")
+    launch = pod_launch(rendered("ipv6=true,outside.domain=example.com")[1], 0, {}, [])
+    argv = [*WOODPECKER, *launch.args, f"--dir={tmp_path}/journal", f"--advertise={hosts[0]}"]
+    env, log = clean_env(WOODPECKER_STORE=str(tmp_path / "store")), tmp_path / "log"
+    with private_network():
+        Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text(str(int(len(hosts) == 1)))
+        with running(argv, env=env, stdout=log, stderr=log):
+            wait_for(lambda: responds(f"http://{hosts[0]}:7400/readyz"), log.read_text)
+            for number, host in enumerate(hosts):
+                for port in 7100, 7300, 7400, 9094:
+                    socket.create_connection((host.strip("[]"), port)).close()
+                produce_and_consume({"bootstrap.servers": f"{host}:9092"}, f"topic-{number}")
