@@ -31,6 +31,8 @@ METRICS = {
     "merge_debt": "stream_archive_merge_backlog_bytes",
     "unsettled": "stream_archive_unsettled_slices",
     "slowed": "stream_slowed_channels",
+    "loop_lag": "event_loop_lag_ms_sum",
+    "loop_probes": "event_loop_lag_ms_count",
     "archived": "stream_archive_written_bytes_total",
     "written": "store_sent_bytes_total",
     "fetched": "store_received_bytes_total",
