@@ -12,8 +12,10 @@ import pytest
 from tests.costs.round_trips import kafka_requests, native_calls
 from tests.costs.round_trips.counting import MANY, count_call, count_request
 from tests.seeds import drawn
+from tests.unit.kafka.distant_kit import TRIP_MS
 
 from woodpecker import streaming
+from woodpecker.kafka.backend.topics import ANSWER_MS
 from woodpecker.kafka.wire.apis import APIS, REFUSED
 from woodpecker.testing.virtual import run
 
@@ -173,3 +175,9 @@ def test_the_counts_hold(name):
     for most, column in zip(COUNTS[name], [(1, 1), (MANY, 1), (size, calls)], strict=True):
         if not isinstance(most, str):
             assert run(count(name, *column)) <= most, column
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["CreateTopics", "DeleteTopics"])
+def test_a_thousand_partitions_are_done_well_before_the_request_times_out(name):
+    assert run(count_request(name, 1_000, 1)) * TRIP_MS <= ANSWER_MS / 2

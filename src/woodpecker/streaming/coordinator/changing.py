@@ -29,7 +29,7 @@ from woodpecker.streaming.coordinator.mirrors import (
     revert_partitions,
 )
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
+from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.channels import default_retention, reconciling, topic_attributes
@@ -267,7 +267,7 @@ class Changes:
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             told = [after, *await self._partitions.of(after)]
             retention = retention_of(after)
-            await in_waves(lambda one: self._tell_leader(one, retention), told, MADE_AT_ONCE)
+            await in_waves(lambda one: self._tell_leader(one, retention), told, CHANGED_AT_ONCE)
         return after
 
     async def _resend(self, record: VchannelRecord) -> bool:
@@ -323,7 +323,7 @@ class Changes:
         # The policy goes first, because its version also keeps out delayed orders for an age.
         if policy != DEFAULT_POLICY and await find_level(self._records) >= ARCHIVE:
             await send_policy(self._owners, [*others, topic], policy)
-        await in_waves(lambda one: self._keep(one, retention), others, MADE_AT_ONCE)
+        await in_waves(lambda one: self._keep(one, retention), others, CHANGED_AT_ONCE)
         await self._tell_leader(topic, retention)
 
     async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:

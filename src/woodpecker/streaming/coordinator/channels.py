@@ -24,7 +24,7 @@ from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.mirrors import check_mirror_level
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
+from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.coordinator.policies import (
@@ -329,7 +329,7 @@ class ChannelManager:
             # Deleting the topic would miss the partitions that have no record.
             if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):
                 delete = partial(self._append, kind="vc-delete")
-                await in_waves(delete, [topic, *partitions_of(topic)], MADE_AT_ONCE)
+                await in_waves(delete, [topic, *partitions_of(topic)], CHANGED_AT_ONCE)
             raise
 
     # --- deleting ---

@@ -13,7 +13,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming import requests
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
+from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.records import VchannelRecord, partition_name
@@ -113,7 +113,7 @@ class Inheriting:
         return (await self._owners.call(partition.pchannel, make)).position.tick
 
     async def _list(self, partitions: Sequence[VchannelRecord]) -> list[Subscriptions]:
-        return await in_waves(self._subscriptions_of, partitions, MADE_AT_ONCE)
+        return await in_waves(self._subscriptions_of, partitions, CHANGED_AT_ONCE)
 
     async def _subscriptions_of(self, partition: VchannelRecord) -> Subscriptions:
         pchannel, vcid = partition.pchannel, partition.vcid
@@ -142,7 +142,7 @@ class Inheriting:
             for name, definition in wanted.items()
             if name not in own
         )
-        await in_waves(lambda one: self._create(*one), missing, MADE_AT_ONCE)
+        await in_waves(lambda one: self._create(*one), missing, CHANGED_AT_ONCE)
 
     async def _create(
         self, partition: VchannelRecord, name: str, definition: Where | QueueSettings

@@ -6,7 +6,7 @@ Each is a channel of its own, named ``<topic>:<number>``, whose record names the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 
@@ -14,7 +14,7 @@ from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import in_waves
+from woodpecker.runtime.waves import in_pool, in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.channels.modes import mode_attributes
 from woodpecker.streaming.core.cluster.placement import remaining
@@ -23,9 +23,12 @@ from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRec
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel
 
-MADE_AT_ONCE = 64
+LOADED_AT_ONCE = 64
+# Each partition needs several round trips, and a Kafka client must get its answer within seconds.
+CHANGED_AT_ONCE = 192
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
+Work = Callable[[], Coroutine[object, object, list[VchannelRecord]]]
 Spread = Callable[[VchannelRecord, int], AbstractAsyncContextManager[Sequence[str]]]
 
 
@@ -53,7 +56,7 @@ class Partitions:
         self._catalog = catalog
         self._runtime = runtime
         # The keys are a topic's vcid and its new number of partitions.
-        self._making: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
+        self._changing: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
         self._make = make
         self._delete = delete
         self._spread = spread
@@ -66,36 +69,36 @@ class Partitions:
         check_name(partition_name(topic, count - 1), "channel")
         wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
         # Below feature level 5, a bucket lists all records to find those with one prefix.
-        is_few = count <= MADE_AT_ONCE
+        is_few = count <= LOADED_AT_ONCE
         for record in _existing(await self._load(wanted)) if is_few else await self._named(topic):
             if record.name in wanted and record.topic != topic:
                 raise _taken(record.name, topic)
 
     async def make(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
-        """Those from ``begin`` to ``end``, in different logs where they can be. Raises: as ``check``.
+        """Those from ``begin`` to ``end``, in different logs where they can be. Raises: as ``check``."""
+        return await self._shared(topic, end, partial(self._make_all, topic, begin, end))
 
-        Thousands take longer than a caller waits: who asks again waits for the same work.
-        """
-        key = (topic.vcid, end)
-        if key not in self._making:
-            work = self._make_all(topic, begin, end)
-            task = self._runtime.spawn(work, f"partitions of {topic.name}")
+    async def _shared(self, topic: VchannelRecord, count: int, work: Work) -> list[VchannelRecord]:
+        """Thousands take longer than a caller waits, so a repeated call waits for the same work."""
+        key = (topic.vcid, count)
+        if key not in self._changing:
+            task = self._runtime.spawn(work(), f"partitions of {topic.name}")
             task.add_done_callback(partial(self._done, key))
-            self._making[key] = task
+            self._changing[key] = task
         try:
-            return await result_of(self._making[key])
+            return await result_of(self._changing[key])
         except TaskStopped:
-            text = f"another coordinator is creating the partitions of {topic.name!r}: try again"
+            text = f"another coordinator is changing the partitions of {topic.name!r}: try again"
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
     def _done(self, key: tuple[int, int], task: asyncio.Task[list[VchannelRecord]]) -> None:
-        del self._making[key]
+        del self._changing[key]
         if not task.cancelled():
             task.exception()  # told to those who wait, if there are any
 
     async def stop(self) -> None:
-        """Make no more."""
-        await cancel_and_wait(*self._making.values())
+        """Cancel the creations and deletions that are under way."""
+        await cancel_and_wait(*self._changing.values())
 
     async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
         async def one(index: int) -> VchannelRecord:
@@ -120,8 +123,8 @@ class Partitions:
             )
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
-            first = await in_waves(one, range(begin, begin + alone), MADE_AT_ONCE)
-            return first + await in_waves(one, range(begin + alone, end), MADE_AT_ONCE)
+            first = await in_pool(one, range(begin, begin + alone), CHANGED_AT_ONCE)
+            return first + await in_pool(one, range(begin + alone, end), CHANGED_AT_ONCE)
 
     def _places(self, names: Sequence[str], dealt: Sequence[str]) -> dict[str, str]:
         """Give each partition a log. A repeat deals in another order, so it counts those that exist."""
@@ -137,7 +140,7 @@ class Partitions:
     async def of(self, topic: VchannelRecord) -> list[VchannelRecord]:
         """All that are there, also those that nobody was told of yet."""
         found = None
-        if topic.partitions <= MADE_AT_ONCE:
+        if topic.partitions <= LOADED_AT_ONCE:
             # A growth that was interrupted has left a record under the next number, if any.
             names = [partition_name(topic.name, at) for at in range(1, topic.partitions + 1)]
             *known, beyond = await self._load(names)
@@ -148,7 +151,12 @@ class Partitions:
 
     async def delete(self, topic: VchannelRecord) -> None:
         """Delete them all."""
-        await in_waves(self._delete, await self.of(topic), MADE_AT_ONCE)
+        await self._shared(topic, 0, partial(self._delete_all, topic))
+
+    async def _delete_all(self, topic: VchannelRecord) -> list[VchannelRecord]:
+        found = await self.of(topic)
+        await in_pool(self._delete, found, CHANGED_AT_ONCE)
+        return found
 
     async def _load(self, names: Iterable[str]) -> list[VchannelRecord | None]:
         async def load(name: str) -> VchannelRecord | None:
@@ -157,7 +165,7 @@ class Partitions:
                 return None
             return (await self._catalog.load(name)).record
 
-        return await in_waves(load, names, MADE_AT_ONCE)
+        return await in_waves(load, names, LOADED_AT_ONCE)
 
     async def _named(self, topic: str) -> list[VchannelRecord]:
         """Channels whose names begin as those of partitions do."""

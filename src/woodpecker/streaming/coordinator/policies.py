@@ -9,7 +9,7 @@ from typing import TypeVar
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.policy import encode_policy
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE
+from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.archive.records import Policy
 from woodpecker.streaming.core.channels.protection import PROTECTED, activated
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, Attributes
@@ -105,7 +105,7 @@ async def send_policy(owners: Owners, partitions: Iterable[VchannelRecord], poli
 
         await owners.call(one.pchannel, make)
 
-    await in_waves(send, partitions, MADE_AT_ONCE)
+    await in_waves(send, partitions, CHANGED_AT_ONCE)
 
 
 def _invalid(text: str) -> Refused:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
-from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE
+from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.core.backup import adoption
@@ -94,7 +94,7 @@ class Restores:
     async def add_partitions(self, topic: VchannelRecord) -> None:
         """Store the records of the partitions above 0. Raises: Refused: EXISTS, GONE."""
         term = self._placing.term_of(topic.pchannel)
-        await in_waves(lambda one: self._store(one, term), partitions_of(topic), MADE_AT_ONCE)
+        await in_waves(lambda one: self._store(one, term), partitions_of(topic), CHANGED_AT_ONCE)
 
     async def _store(self, new: VchannelRecord, term: int) -> Seen[VchannelRecord]:
         seen = await self._catalog.load(new.name)
