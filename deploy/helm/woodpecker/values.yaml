@@ -24,6 +24,9 @@ autoscaling:
   maxMembers: 8
   # The average use at which members are added, as a percentage of cpu.
   cpuPercent: 60
+  # Also adds members while producers are slowed, which a full network causes at little CPU use.
+  # The custom metrics API must serve woodpecker_stream_slowed_channels, as prometheus-adapter does.
+  whenSlowed: false
 
 # The Secret whose keys become environment variables. It needs WOODPECKER_STORE and
 # WOODPECKER_SECRET, and may hold the bucket's credentials. The chart never creates it.

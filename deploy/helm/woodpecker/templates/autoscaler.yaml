@@ -22,6 +22,13 @@ spec:
       resource:
         name: cpu
         target: {type: Utilization, averageUtilization: {{ $scaling.cpuPercent }}}
+    {{- if $scaling.whenSlowed }}
+    # The target is an average over the pods, and one slowed channel must exceed it at any size.
+    - type: Pods
+      pods:
+        metric: {name: woodpecker_stream_slowed_channels}
+        target: {type: AverageValue, averageValue: {{ max 1 (div 800 $scaling.maxMembers) }}m}
+    {{- end }}
   behavior:
     # Logs are split only after a minute with the same members, so steps must be further apart.
     scaleUp:
