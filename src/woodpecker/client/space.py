@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from woodpecker.client import retention
+from woodpecker.client.kept import on_kept
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.space import SHORT_LIVED, Layout, layout_of
 from woodpecker.errors import Fenced, NotFound
+from woodpecker.runtime.prefetch import closing
 
 
 class LogSpace:
@@ -38,6 +40,21 @@ class LogSpace:
             )
         committer = self._committer
         return layout_of(manifest, visible=committer.visible, open_bytes=committer.chain.open_bytes)
+
+    async def segment_end(self, seq: int) -> int | None:
+        """Return the end of the segment that holds an entry, None if it is open, or 0 if it is gone.
+
+        Raises: NotFound, Corrupt, Unavailable.
+        """
+
+        async def find(manifest: Manifest) -> int | None:
+            if seq < manifest.anchor.seq:
+                return 0
+            async with closing(self._env.segments(manifest, from_seq=seq + 1)) as segments:
+                found = await anext(segments, None)
+            return None if found is None or found.end is None else found.end.seq
+
+        return await on_kept(self._env, await self._read(), find)
 
     async def compression(self) -> str:
         """Read the log's current compression option. Raises: NotFound, Unavailable."""

@@ -18,7 +18,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.origins import ORIGIN, decode_origin
-from woodpecker.streaming.core.archive.rules import is_archived
+from woodpecker.streaming.core.archive.rules import has_archive
 from woodpecker.streaming.core.backup import repairing
 from woodpecker.streaming.core.backup.repairing import LogSummary
 from woodpecker.streaming.core.backup.restoring import is_within
@@ -146,7 +146,7 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
         survey.checkpoints[name] = CheckpointsRecord(
             checkpoints=tuple(refs[: checkpoints.KEPT]),
             reserve=tuple(refs[checkpoints.KEPT :]),
-            has_archive=record.has_archive or is_archived(fold),
+            has_archive=record.has_archive or has_archive(fold),
         )
     origin = None
     if fold.parent:

@@ -165,8 +165,12 @@ def _slice_row(one: Slice) -> tuple[Any, ...]:
 
 
 def _row_with_slices(one: Archive | Extension | Replacement) -> tuple[Any, ...]:
-    """Leave out an unset ``tombstones_end``, which the formats below feature level 7 do not have."""
+    """Leave out the last fields if they are unset, because older formats do not have them."""
     row = tuple(map(to_wire, msgspec.structs.astuple(one)))
+    if not isinstance(one, Replacement):
+        if one.is_partial:
+            return row
+        row = row[:-1]
     return row if isinstance(one, Extension) or any(one.tombstones_end) else row[:-1]
 
 

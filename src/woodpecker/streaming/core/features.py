@@ -16,7 +16,7 @@
        quotas that limit the modes;
        grants and ACLs for groups of users, and the users of named issuers
 8      logs are split automatically, and those of a cluster that has shrunk share its PUTs
-9      slices of the archive are joined up to a gigabyte
+9      slices of the archive are joined up to a gigabyte; partial archives
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -67,6 +67,8 @@ JOURNALS_IN_DRAINS = 7
 AUTOSCALING = 8
 # Older members would load a whole slice or object into memory.
 JOINS = 9
+# Older members would go on to copy the whole log.
+PARTIAL_ARCHIVES = 9
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

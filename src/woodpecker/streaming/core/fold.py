@@ -433,7 +433,8 @@ class Fold:
     def _raise_start(self, vcid: int, cut: kinds.Cut, tick: int) -> None:
         if (known := self.offsets.get(vcid)) is not None:
             self.starts.apply(vcid, cut, self.vchannels[vcid].trim_before, known.start)
-            if isinstance(cut, kinds.ExactCut) and cut.offset == known.next and not self.archives:
+            is_empty = isinstance(cut, kinds.ExactCut) and cut.offset == known.next
+            if is_empty and not self.archives.follow_log:
                 # The channel is empty, so its log can be trimmed without moving its start [C57].
                 self.uncopied.pop(vcid, None)
         if self.vchannels.trim(vcid, cut.before):

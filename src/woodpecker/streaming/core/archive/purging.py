@@ -3,6 +3,10 @@
 [C563] That happens within a sixth of ``archive_dead_age_ms``, so that the old object is gone before
 all of that time has passed. Messages that are older than the retention age wait for their slice to
 expire instead, or retention would cause constant rewriting.
+
+[C565] A log that is not archived frees only whole segments. If its channel's start stays within one
+for long, the rest of that segment is copied into a *partial* archive, so that the segment can go.
+Later messages stay in the log.
 """
 
 from __future__ import annotations
@@ -10,7 +14,9 @@ from __future__ import annotations
 from woodpecker.streaming.core.archive.expiry import limits_of, removed_bytes
 from woodpecker.streaming.core.archive.joining import goal_of
 from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.read.start import stored_start
 from woodpecker.streaming.settings import StreamSettings
 
 
@@ -28,6 +34,23 @@ def trimmed_slice(fold: Fold, vcid: int) -> Slice | None:
 def patience_ms(vcid: int, settings: StreamSettings, *, is_inherited: bool) -> float:
     """Return how long a purge waits for further trims. An earlier leader may have waited already."""
     return settings.archive_dead_age_ms * goal_of(vcid) / (96 if is_inherited else 6)
+
+
+def segment_patience_ms(settings: StreamSettings) -> float:
+    """Return how long a segment may keep removed messages before its rest is copied [C565].
+
+    By default that is longer than a segment is open, so a start that keeps pace with the producers
+    causes no copying. It also leaves time for a purge of the copy, and for moving its neighbours.
+    """
+    return settings.archive_dead_age_ms / 16
+
+
+def has_inexact_start(fold: Fold, vcid: int) -> bool:
+    """Return whether a channel's first slice can be purged only once a record names its start."""
+    slices = fold.archives.of(vcid).slices
+    if not slices or vcid in fold.starts or fold.features < EXACT_STARTS:
+        return False
+    return not stored_start(fold, vcid, fold.vchannels[vcid].trim_before).is_exact
 
 
 def frees_much(fold: Fold, vcid: int, one: Slice) -> bool:

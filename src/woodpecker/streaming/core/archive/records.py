@@ -123,6 +123,7 @@ class Extension(Struct, frozen=True, array_like=True):
         end_seq: everything that is delivered below this seq has been copied or left out.
         end_offset: the channel's next offset at ``end_seq``.
         low: reading the log from here yields, whole, everything delivered from ``end_seq`` on.
+        is_partial: later messages are to stay in the log [C565].
     """
 
     vcid: int
@@ -131,6 +132,7 @@ class Extension(Struct, frozen=True, array_like=True):
     end_offset: int
     low: int
     slices: tuple[Slice, ...] = ()
+    is_partial: bool = False
 
 
 class Replacement(Struct, frozen=True, array_like=True):

@@ -29,9 +29,12 @@ def kept_from(channels: Iterable[Vchannel], *, aged: int, tail: int) -> int:
 
 
 def start_floor(fold: Fold) -> int:
-    """Return the seq below which a log holds no message at or after a channel's start [C120]."""
+    """Return the seq below which a log holds no message at or after a channel's start [C120].
+
+    Archived messages count too, because the record of their slices may not be safe yet [C58].
+    """
     floors = [
-        max(channel.trim_before, log_low(fold, vcid))
+        max(channel.trim_before, 0 if fold.archives.of(vcid).slices else log_low(fold, vcid))
         for vcid, channel in fold.vchannels.items()
         # Below this level the fold keeps the ``low`` of a channel that has become empty.
         if fold.features >= EXACT_STARTS or fold.offsets[vcid].start < fold.offsets[vcid].next

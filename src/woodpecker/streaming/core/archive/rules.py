@@ -56,19 +56,24 @@ def parse_name(name: str) -> tuple[int, int] | None:
 
 
 def is_archived(fold: Fold) -> bool:
-    """Return whether a log's messages are copied into archives.
+    """Return whether all of a log's messages are copied into archives.
 
     A log that has only ever had one channel is read and trimmed in place, unless its policy needs
-    slices or it has too many aborted transactions. Once anything has been copied, the answer stays
+    slices or it has too many aborted transactions. Once that copying has begun, the answer stays
     true, also for both sides of a split.
     """
     if fold.features < ARCHIVE:
         return False
-    if len(fold.vchannels) > 1 or fold.deleted or fold.archives or fold.parent or fold.ceded:
+    if len(fold.vchannels) > 1 or fold.deleted or fold.parent or fold.ceded:
         return True
-    if len(fold.aborted_txns) > MOST_ABORTS:
+    if fold.archives.follow_log or len(fold.aborted_txns) > MOST_ABORTS:
         return True
     return any(one.compact or one.retention_bytes is not None for one in fold.policies.values())
+
+
+def has_archive(fold: Fold) -> bool:
+    """Return whether a log may have slices, if only those of a trimmed segment [C565]."""
+    return bool(fold.archives) or is_archived(fold)
 
 
 def log_low(fold: Fold, vcid: int) -> int:

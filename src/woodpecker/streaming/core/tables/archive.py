@@ -33,6 +33,7 @@ class Archive(Struct, frozen=True, array_like=True):
         clean_offset: everything below this offset has been compacted.
         content_bytes: the sum over its slices.
         tombstones_end: the seq and index after the last tombstone that was removed [C327].
+        is_partial: later messages are to stay in the log [C565].
     """
 
     end_seq: int = 0
@@ -41,6 +42,7 @@ class Archive(Struct, frozen=True, array_like=True):
     content_bytes: int = 0
     slices: tuple[Slice, ...] = ()
     tombstones_end: tuple[int, int] = (0, 0)
+    is_partial: bool = False
 
     def at_seq(self, seq: int) -> int:
         """Return the number of the first slice with a message at ``seq`` or later."""
@@ -178,6 +180,11 @@ class ArchiveTable(VcidTable[Archive]):
         """Return a channel's archive, which may be empty."""
         return self.get(vcid, NO_ARCHIVE)
 
+    @property
+    def follow_log(self) -> bool:
+        """Whether there is an archive that is not partial."""
+        return any(not one.is_partial for one in self.values())
+
     def count_slices(self) -> int:
         """Return the number of slices of all channels."""
         return sum(len(one.slices) for one in self.values())
@@ -192,6 +199,7 @@ class ArchiveTable(VcidTable[Archive]):
             before.content_bytes + _content_of(change.slices),
             before.slices + change.slices,
             before.tombstones_end,
+            change.is_partial,
         )
 
     def replace(self, change: Replacement) -> tuple[Slice, ...]:

@@ -29,5 +29,6 @@
 ``pace.py`` gives this work more of the event loop's time as its debt grows
 (``streaming/core/archive/pacing.py``). If copying still falls behind, ``slowing.py`` gives the
 heaviest topics a rate, which is enforced like a quota (``streaming/core/archive/slowing.py``). A
-log that has only ever had one channel is not copied, unless its policy needs slices.
+log that has only ever had one channel is not copied, unless its policy needs slices. After a
+trim, ``trimmed_segment.py`` has only the rest of one segment copied.
 """

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.pacing import Work
-from woodpecker.streaming.core.archive.rules import is_archived, uncopied_bytes
+from woodpecker.streaming.core.archive.rules import has_archive, is_archived, uncopied_bytes
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.pace import ArchiveBudget, Debt
@@ -100,10 +100,10 @@ class ArchiveFigures:
         fold, now_ms = self._fold, self._runtime.monotonic_ms()
         seq, counted_ms = self._counted
         self.damaged_slices = self._damaged.count()
-        if seq == fold.next_seq or now_ms < counted_ms + COUNT_EVERY_MS or not is_archived(fold):
+        if seq == fold.next_seq or now_ms < counted_ms + COUNT_EVERY_MS or not has_archive(fold):
             return
         self._counted = fold.next_seq, now_ms
         self.slices = fold.archives.count_slices()
         self.stored_bytes = fold.archive_objects.stored_bytes
         self.dead_bytes = self.stored_bytes - fold.archive_objects.live_bytes
-        self.backlog_bytes = uncopied_bytes(fold)
+        self.backlog_bytes = uncopied_bytes(fold) if is_archived(fold) else 0

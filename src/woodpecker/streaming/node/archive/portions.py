@@ -56,6 +56,12 @@ class Portions:
         if self._young and self._young[0].goal.seq <= self._full_seq:
             self._take_due(leader.runtime.monotonic_ms())
 
+    def advance_to(self, goal: Goal) -> None:
+        """Make a goal due at once, unless a later one is."""
+        if self.goal is None or self.goal.seq <= goal.seq:
+            self._young.clear()
+            self.goal = goal
+
     def _note(self) -> None:
         leader, fold = self._leader, self._fold
         goal = Goal.of(fold, leader.runtime.monotonic_ms())

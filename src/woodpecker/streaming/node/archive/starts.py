@@ -1,15 +1,17 @@
 """Moves the starts of channels past whole slices that have expired, which needs no read.
 
-``core/archive/expiry.py`` has the rules.
+``core/archive/expiry.py`` has the rules. It also makes starts exact, so that purges can follow them.
 """
 
 from __future__ import annotations
 
+from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of
-from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.archive.purging import has_inexact_start
+from woodpecker.streaming.core.batch_meta import Cut, ExactCut
 from woodpecker.streaming.core.read.start import at_level
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.moving_starts import held
+from woodpecker.streaming.node.read.moving_starts import exact_start, held
 
 CHANNELS_A_TURN = 500
 
@@ -62,3 +64,23 @@ class Starts:
             cut = cut_of(fold, vcid, await self.checked(vcid, expiry))
             if cut is not None and limits_of(fold, vcid) == limits:
                 self._leader.starts.move(vcid, cut)
+
+    async def record_exact_starts(self) -> None:
+        """Record the starts that so far only a read can find [C563]. Raises: as above."""
+        leader, fold = self._leader, self._leader.sequencer.fold
+        for number, vcid in enumerate(list(fold.archives), 1):
+            if number % CHANNELS_A_TURN == 0:
+                await leader.runtime.sleep_ms(0)
+            if not has_inexact_start(fold, vcid):
+                continue
+            if leader.archive.damaged.has(first := fold.archives[vcid].slices[0]):
+                continue
+            try:
+                start = await exact_start(leader, vcid)
+            except Corrupt as error:
+                leader.archive.damaged.add(vcid, first.place, error)
+                continue
+            # Readers go by this start already, so they need not wait for the record [C121].
+            end = start.removed_end.seq, start.removed_end.index
+            cut = ExactCut(before=start.position.seq, offset=start.offset, removed_end=end)
+            leader.write_record(cut, vcid=vcid)

@@ -28,7 +28,7 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import reserve_checkpoints
-from woodpecker.streaming.core.archive.rules import is_archived, needed_from
+from woodpecker.streaming.core.archive.rules import has_archive, needed_from
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
@@ -240,7 +240,7 @@ def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
         digest=digest_of(data),
         size=len(data),
         term=fold.term,
-        copied=needed_from(fold) if is_archived(fold) else 0,
+        copied=needed_from(fold) if has_archive(fold) else 0,
     )
 
 
@@ -273,6 +273,14 @@ async def put_first_checkpoint(
     record = CheckpointsRecord(checkpoints=(ref,), has_archive=fold.features >= ARCHIVE)
     await records.change(CHECKPOINTS.key(log.log_id), lambda found: found or record)
     return ref
+
+
+async def mark_archive(records: StreamRecords, log: Log) -> None:
+    """Tell backup programs that a log may have slices [C61]. Raises: Unavailable."""
+    await records.change(
+        CHECKPOINTS.key(log.log_id),
+        lambda found: replace(found or CheckpointsRecord(), has_archive=True),
+    )
 
 
 async def write_checkpoint(

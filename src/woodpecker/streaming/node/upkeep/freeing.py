@@ -9,13 +9,13 @@ from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import Plan, Waiting, is_roll_due, plan
-from woodpecker.streaming.core.archive.rules import is_archived, needed_from
+from woodpecker.streaming.core.archive.rules import has_archive, is_archived, needed_from
 from woodpecker.streaming.core.batch_meta import Limit
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
-from woodpecker.streaming.node.upkeep.checkpoints import in_steps
+from woodpecker.streaming.node.upkeep.checkpoints import in_steps, mark_archive
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds, OwnNeeds
@@ -47,7 +47,7 @@ class Freeing:
         self._dead = DeadObjects(leader, self._family)
         self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
         self._next_sweep_ms = 0.0
-        self._is_marked = False
+        self._marked = (False, False)
         self._news_end = 0
         self._seen_end = 0  # the end of the log, as last seen or written here
         self._done: Waiting | None = None  # what was waiting when nothing more could be freed
@@ -55,7 +55,7 @@ class Freeing:
 
     def is_due(self) -> bool:
         """Return whether it is time for a step, and whether it could achieve anything."""
-        if not self._is_marked and is_archived(self._leader.sequencer.fold):
+        if self._marked < self._marks():
             return True
         now_ms = self._leader.runtime.monotonic_ms()
         if now_ms < self._next_ms:
@@ -72,26 +72,26 @@ class Freeing:
         """Free what may go now, and prepare for the rest. Raises: Refused, WoodpeckerError."""
         leader = self._leader
         self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
-        has_archive = is_archived(leader.sequencer.fold)
-        if has_archive and not self._is_marked:
+        has_slices, _ = marks = self._marks()
+        if self._marked < marks:
             await self._mark()
-        if has_archive and self._is_sweep_due():
+        if has_slices and self._is_sweep_due():
             await self._sweep()
         elif self._are_reports_due():
             await self._family.read()
             await in_steps(leader.runtime, self._dead.noticing_returned())
         await in_steps(leader.runtime, self._dead.noticing())
-        waiting = self._waiting()
+        waiting, follows_archive = self._waiting(), has_slices and self._follows_archive()
         await leader.settled()
         stored = await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))
         record = stored.record or CheckpointsRecord()
         layout = await layout_of(leader)
-        if has_archive:
+        if has_slices:
             self._dead.release(layout.safe)
             await self._needs.publish(layout.safe)
         waiting = self._with_unsafe(waiting)
         has_reserve = leader.sequencer.fold.features >= ARCHIVE
-        steps = plan(layout, record, waiting, is_archived=has_archive, has_reserve=has_reserve)
+        steps = plan(layout, record, waiting, is_archived=follows_archive, has_reserve=has_reserve)
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
         self._roll_if_due(layout, steps)
@@ -109,7 +109,7 @@ class Freeing:
     def _is_sweep_due(self) -> bool:
         leader = self._leader
         is_time = leader.runtime.monotonic_ms() >= self._next_sweep_ms
-        return is_time and is_archived(leader.sequencer.fold)
+        return is_time and has_archive(leader.sequencer.fold)
 
     def _are_reports_due(self) -> bool:
         return self._family.is_due(keeps_objects=self._dead.has_lent)
@@ -118,16 +118,22 @@ class Freeing:
         fold = self._leader.sequencer.fold
         if fold.next_seq > self._seen_end:
             self._news_end = self._seen_end = fold.next_seq
-        if not is_archived(fold):
+        if not has_archive(fold):
             return Waiting(unneeded=self._retention.unneeded, news_end=self._news_end)
         self._dead.notice()
         self._needs.notice()
+        unneeded = needed_from(fold) if self._follows_archive() else self._retention.unneeded
         waiting = Waiting(
-            unneeded=min(fold.low, needed_from(fold)),
+            unneeded=min(fold.low, unneeded),
             news_end=self._news_end,
             trim_limit=self._family.trim_limit,
         )
         return self._with_unsafe(waiting)
+
+    def _follows_archive(self) -> bool:
+        """Return False once the start has passed a partial archive, so that ``Retention`` trims."""
+        fold = self._leader.sequencer.fold
+        return is_archived(fold) or needed_from(fold) >= self._retention.unneeded
 
     def _with_unsafe(self, waiting: Waiting) -> Waiting:
         """Add the deletions and the report that wait for more of the log to become safe."""
@@ -137,15 +143,18 @@ class Freeing:
             dead_bytes=self._dead.size_bytes + self._needs.released_bytes,
         )
 
+    def _marks(self) -> tuple[bool, bool]:
+        fold = self._leader.sequencer.fold
+        return has_archive(fold), is_archived(fold)
+
     async def _mark(self) -> None:
         """Tell backup programs [C61] and whoever seals the log that it has an archive."""
         leader = self._leader
-        await leader.context.records.change(
-            CHECKPOINTS.key(leader.log.log_id),
-            lambda found: replace(found or CheckpointsRecord(), has_archive=True),
-        )
-        await LogSpace(leader.writer).mark_short_lived()
-        self._is_marked = True
+        _, is_short_lived = marks = self._marks()
+        await mark_archive(leader.context.records, leader.log)
+        if is_short_lived:
+            await LogSpace(leader.writer).mark_short_lived()
+        self._marked = marks
 
     async def _sweep(self) -> None:
         """Look for leftover objects, and for subscriptions created while their channel was deleted."""

@@ -13,7 +13,7 @@ from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import safe_low
 from woodpecker.streaming.core.archive.retention import kept_from, start_floor, trim_point
 from woodpecker.streaming.core.archive.rules import is_archived
-from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.features import ARCHIVE, PARTIAL_ARCHIVES
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.locating import low_at, seq_at
@@ -47,7 +47,7 @@ async def note_trim(leader: PchannelLeader, earliest: int) -> None:
 class Retention:
     """Trims one leader's log as far as checkpoints, cursors and retention settings allow [C23].
 
-    Once the log has an archive, ``Freeing`` decides how far, and only calls ``trim``.
+    Behind an archive, ``Freeing`` decides how far, and only calls ``trim``.
 
     It never trims through a transaction. The log's own trim publishes its intention before it reads
     the cursors, so a cursor that is created meanwhile is either seen or notified [L30].
@@ -107,7 +107,10 @@ class Retention:
             # No channel has given up any data, and only the leaders' own records precede the first
             # channel.
             return 0
-        return kept_from(channels, aged=aged, tail=self._leader.sequencer.acked)
+        acked = self._leader.sequencer.acked
+        # A channel that was emptied needs nothing before its next message.
+        floor = min(start_floor(fold), acked) if fold.features >= PARTIAL_ARCHIVES else 0
+        return max(floor, kept_from(channels, aged=aged, tail=acked))
 
     async def _within_start(self, seq: int) -> int:
         """Apply the age of the log's one channel, and return ``seq`` or its start if that is lower.

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from woodpecker.streaming.core.archive.rules import needed_from
 from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.archive.model import ArchiveModel
@@ -13,6 +14,7 @@ from woodpecker.testing.internal.stream_model.archive.state import RULES, Leader
 
 STRADDLING = Setup(story="a native transaction around a message", objects=2, checkpoints=2)
 LOST_BUFFER = Setup(story="one message", checkpoints=3, takeovers=1, loses_buffer=True)
+PARTIAL = replace(LOST_BUFFER, checkpoints=2, trims_in_place=True)
 REPLACED = Setup(story="one message", objects=2, takeovers=1, loses_buffer=True, deletes=True)
 CHECKPOINTED = replace(REPLACED, loses_buffer=False, checkpoints=1)
 EXPIRING = Setup(story="two messages", objects=3, expires=True, deletes=True)
@@ -44,6 +46,7 @@ def _mutant(name: str, setup: Setup, **rules: Any) -> cases.Mutant:
 SMALL = (
     STRADDLING,
     LOST_BUFFER,
+    PARTIAL,
     REPLACED,
     CHECKPOINTED,
     EXPIRING,
@@ -60,6 +63,7 @@ ARCHIVE = cases.Part(
     ),
     mutants=(
         _mutant("trim before sealing", LOST_BUFFER, safe=_all_sequenced),
+        _mutant("retention trims behind an unsafe copy", PARTIAL, start_floor=needed_from),
         _mutant("deletion before sealing", REPLACED, safe=_all_sequenced),
         _mutant("an extension without low", STRADDLING, records_low=False),
         _mutant("deletion on a successor's checkpoint", CHECKPOINTED, safe=_newest_checkpoint),

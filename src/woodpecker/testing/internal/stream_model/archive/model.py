@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import structs
 
-from woodpecker.streaming.core.archive import compaction, freeing
+from woodpecker.streaming.core.archive import compaction, freeing, retention
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of
 from woodpecker.streaming.core.archive.records import (
@@ -268,6 +268,12 @@ class ArchiveModel(Model[State]):
         fold = self._logs.fold(leader.log)
         safe = self.rules.safe(leader, state, fold.next_seq)
         point = freeing.archive_trim_point(state.record, safe)
+        if self.setup.trims_in_place:
+            # Retention goes on beside a partial archive [C565].
+            low = min(self.rules.start_floor(fold), freeing.safe_low(state.record, safe))
+            point = max(
+                point, retention.trim_point(state.record, cursor_lows=(), retention_low=low)
+            )
         if point > state.trimmed:
             yield f"leader {leader.term} trims to {point}", state._replace(trimmed=point)
         if not self.setup.deletes or not freeing.may_delete(fold.next_seq, safe):

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core.archive import compaction, freeing
+from woodpecker.streaming.core.archive import compaction, freeing, retention
 from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Replacement
 from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.testing.internal.stream_model.archive.stories import Message
@@ -76,6 +77,7 @@ class Setup:
     takeovers: int = 0
     loses_buffer: bool = False
     deletes: bool = False
+    trims_in_place: bool = False
     expires: bool = False
     compacts: bool = False
     has_reader: bool = False
@@ -86,6 +88,7 @@ class Setup:
         flags = {
             "a lost buffer": self.loses_buffer,
             "deletion": self.deletes,
+            "trims in place": self.trims_in_place,
             "expiry": self.expires,
             "compaction": self.compacts,
             "a reader": self.has_reader,
@@ -106,6 +109,7 @@ class Rules:
     may_sweep: Callable[[int, int], bool] = freeing.may_sweep
     visibility: Callable[..., Visibility] = visibility_of
     may_drop_tombstone: Callable[..., bool] = compaction.may_drop_tombstone
+    start_floor: Callable[[Fold], int] = retention.start_floor
     records_low: bool = True
     raises_start: bool = True
     stops_at_open: bool = True
