@@ -193,7 +193,7 @@ async def test_the_next_owner_goes_on_and_reads_the_log():
 async def test_the_next_owner_finds_offsets_and_times_by_the_index(
     monkeypatch: pytest.MonkeyPatch,
 ):
-    monkeypatch.setattr(index, "PART_BYTES", 20_000)
+    monkeypatch.setattr(marks, "PART_BYTES", 20_000)
     monkeypatch.setattr(marks, "APART_BYTES", 2_000)
     async with one_partition(checkpoint_bytes=10_000, checkpoint_age_ms=1_000) as (
         cluster,

@@ -15,6 +15,7 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, copied
 from woodpecker.core.space import SHORT_LIVED
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.batch_meta import Keep, Trim
+from woodpecker.streaming.core.read.marks import part_bytes
 from woodpecker.streaming.node.read.locating import position_at
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.streaming.node.upkeep import retention
@@ -158,3 +159,8 @@ async def test_a_trim_that_names_no_offset_is_purged_too(is_shared):
             await copied(topic.member)
         leader.starts.move(VCID, Trim(before=(await position_at(leader, VCID, 5)).seq))
         await check_a_day_later(topic, 5)
+
+
+def test_the_offset_index_of_100_tb_has_fewer_than_26_000_parts():
+    assert sum(part_bytes(parts, channels=1) for parts in range(26_000)) > 100e12
+    assert part_bytes(26_000, channels=2) == part_bytes(0, channels=1)

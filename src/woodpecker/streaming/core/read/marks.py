@@ -22,12 +22,22 @@ from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 
 APART_BYTES = 1 << 20  # of log between two marks of a channel
+PART_BYTES = 64 << 20
+PARTS_A_SIZE, LARGEST_PART = 64, 64
 NOTHING = Offsets()
 
 Mark = tuple[int, int, int]
 """A seq, with a channel's next offset and newest time at that seq."""
 BatchStart = tuple[int, int]
 """The seq at which a batch begins, with a channel's next offset at that seq."""
+
+
+def part_bytes(parts: int, channels: int) -> int:
+    """Return how much of the log the next part covers, given how many parts are stored.
+
+    A leader has a row for each part. A log with one channel keeps its messages, so its parts grow.
+    """
+    return PART_BYTES * (min(1 + parts // PARTS_A_SIZE, LARGEST_PART) if channels == 1 else 1)
 
 
 def _column() -> array[int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from bisect import bisect_right
+from bisect import bisect_right, insort
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
 
@@ -21,13 +21,13 @@ from woodpecker.streaming.core.read.marks import (
     Part,
     Span,
     offset_from,
+    part_bytes,
     place_of_offset,
     place_of_time,
 )
 from woodpecker.streaming.node.read.lineage import Lineage
 
 PREFIX = "offsets/"
-PART_BYTES = 64 << 20  # a part is complete once it covers this many bytes of the log
 CACHE_BYTES = 16 << 20  # the size of the cache of loaded parts
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -196,7 +196,7 @@ class OffsetIndex:
         if not part.marked:
             return
         await self.put(part, earliest=earliest, token=token)
-        if marking.size_bytes >= PART_BYTES:
+        if marking.size_bytes >= part_bytes(len(self._refs or ()), len(fold.vchannels)):
             self._marking = marking.rest(fold.offsets)
 
     async def put(self, part: Part, *, earliest: int, token: str) -> None:
@@ -212,8 +212,8 @@ class OffsetIndex:
         """Add ``new``, and drop the part with the same beginning and parts that were trimmed."""
         refs = await self._found()
         old = [ref for ref in refs if ref.begin == new.begin]
-        kept = [ref for ref in refs if ref not in old] + [new]
-        self._refs = sorted(kept, key=lambda ref: ref.begin)
+        self._refs = [ref for ref in refs if ref.begin != new.begin]
+        insort(self._refs, new, key=lambda ref: ref.begin)
         self._replaced.update(ref.name for ref in old)
         self._replaced.discard(new.name)
         await self.drop_trimmed(earliest)
