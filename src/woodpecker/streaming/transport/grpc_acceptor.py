@@ -72,7 +72,7 @@ def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> None:
             reader.recv(WAKEUP_BYTES)
             # gRPC's handler must find a byte, and then handles all events.
             writer.send(b"1", socket.MSG_DONTWAIT)
-            poller._handle_events(loop)  # noqa: SLF001
+            poller._handle_events(loop)  # noqa: SLF001  gRPC has no public handler
 
     loop.add_reader(reader, handle)
 
@@ -137,7 +137,7 @@ class _Calls:
                 wanted.set_result(call)
 
 
-class _Core(_cygrpc.AioServer):  # type: ignore[misc]
+class _Core(_cygrpc.AioServer):  # type: ignore[misc]  # gRPC's extension has no types
     runtime: Runtime
 
     async def _server_main_loop(self, started: asyncio.Future[bool]) -> None:
