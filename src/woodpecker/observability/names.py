@@ -270,6 +270,12 @@ class Gauge(Name):
         ("pchannel",),
         "parts of the archive that are no longer needed, but share an object with live data",
     )
+    STREAM_ARCHIVE_UNUSED = (
+        "stream_archive_unused_bytes",
+        "bytes",
+        ("pchannel",),
+        "whole objects that await deletion, which a backup or stalled sealing delays",
+    )
     STREAM_ARCHIVE_BACKLOG = (
         "stream_archive_backlog_bytes",
         "bytes",

@@ -279,3 +279,16 @@ async def test_a_log_without_an_archive_is_not_trimmed_past_its_safe_checkpoint(
         assert [
             key for _, key in member.site.on_metadata.requests[before:] if "checkp" in key
         ] == []
+
+
+@on_virtual_time
+async def test_objects_are_counted_while_they_await_deletion():
+    async with shared_log("file") as (cluster, member, producing):
+        await producing.put(b"a")
+        await asyncio.sleep(5)
+        (stored,) = await cluster.log.objects.list(archive.PREFIX)
+        member.leader.sequencer.write_entry(Delete(), vcid=VCID)
+        await asyncio.sleep(10)
+        assert member.leader.archive.figures.unused_bytes == stored.size
+        await keep_sealing(cluster, 10)
+        assert (member.leader.archive.figures.unused_bytes, await objects_of(cluster)) == (0, set())

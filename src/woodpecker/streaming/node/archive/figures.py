@@ -31,6 +31,7 @@ class ArchiveFigures:
         stored_bytes: the size of the objects that the fold lists. An object that several logs
             use after a split is divided among them.
         dead_bytes: the part of them that no slice uses any more.
+        unused_bytes: the size of the objects that await deletion.
         slices: the number of slices that the fold lists.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
         damaged_slices: the number of slices that merging or compaction could not read.
@@ -53,7 +54,7 @@ class ArchiveFigures:
         self.unsettled_slices = self.old_slices = 0
         self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
-        self.slices = 0
+        self.slices = self.unused_bytes = 0
         self._damaged = damaged
         self._fold = fold
         self._runtime = runtime

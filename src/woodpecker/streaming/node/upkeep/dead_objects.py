@@ -132,6 +132,7 @@ class DeadObjects:
             self._lent.append(_unnamed(seq, lent))
         if dead:
             self._dead.append(_unnamed(seq, dead))
+            self._leader.archive.figures.unused_bytes += self._dead[-1].size_bytes
         return bool(lent)
 
     def release(self, safe: int) -> None:
@@ -178,6 +179,7 @@ class DeadObjects:
             if not await delete_unless_held(self._leader.log, names):
                 return
             self._released.popleft()
+            self._leader.archive.figures.unused_bytes -= some.size_bytes
             self._tokens.difference_update(one.token for one in some.objects)
             self._leader.counts.add(Counter.STREAM_ARCHIVE_FREED, some.size_bytes)
 
