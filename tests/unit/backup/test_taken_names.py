@@ -96,7 +96,7 @@ async def test_a_restored_channel_that_differs_between_the_same_ends_is_reported
             await acknowledge(copy, 1 if change == "subscriptions" else 2)
         assert "left as it is" not in caplog.text
         if change == "damaged":
-            with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 4 messages"):
+            with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 4 offsets"):
                 await bring_back(here, service, "orders=copy")
         else:
             assert await bring_back(here, service, "orders=copy") == {"copy": None}
@@ -110,11 +110,13 @@ async def test_the_advice_counts_the_messages_that_a_deletion_would_lose():
         await send(orders, range(5))
         await here.back_up()
         await send(orders, range(3))
-        with pytest.raises(wp.AlreadyExists, match=r"its 8 messages \(3 newer than the backup\)"):
+        with pytest.raises(wp.AlreadyExists, match=r"its 8 offsets \(3 newer than the backup\)"):
             await bring_back(here, service, "orders")
         await service.native.delete_channel("orders")
         await send(await service.native.create_channel("orders"), [1])
-        with pytest.raises(wp.AlreadyExists, match=r"not the one .* lose its 1 message and"):
+        with pytest.raises(
+            wp.AlreadyExists, match=r"not the one .* lose its 1 offset, their messages and"
+        ):
             await bring_back(here, service, "orders")
 
 

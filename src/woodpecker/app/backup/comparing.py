@@ -143,12 +143,13 @@ def advice(kind: str, old: str, count: int | None, newer: int = 0) -> str:
     """Say how to restore a log or channel whose name is taken, and what a deletion would lose.
 
     Args:
-        count: how many entries or messages it has, if that is known.
+        count: how many entries or offsets it has, if that is known. Not every offset has a message.
         newer: how many of those the backup is known to lack.
     """
-    one, many = ("entry", "entries") if kind == "log" else ("message", "messages")
+    one, many = ("entry", "entries") if kind == "log" else ("offset", "offsets")
     lost = f"all its {many}" if count is None else f"its {count:,} {one if count == 1 else many}"
     lost += f" ({newer:,} newer than the backup)" if newer else ""
+    lost += "" if kind == "log" else ", their messages"
     rest = "its cursors and objects" if kind == "log" else "the positions of its consumers"
     return (
         f"Restore under another name with --{kind} {old}=NAME. If you delete it first instead, "
