@@ -6,6 +6,7 @@ from collections import Counter
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from woodpecker.codec.compression import NONE, ZSTD
 from woodpecker.streaming.codec import slices as codec
@@ -76,6 +77,22 @@ def test_old_slices_are_joined_unless_they_expire_soon_or_are_cold():
 def test_what_will_be_joined_gets_no_storage_class(level, mb, is_cold):
     fold = a_fold([mb * MB], level=level)
     assert joining.is_long_lived(fold, [(0, *fold.archives[0].slices)], DEFAULTS) == is_cold
+
+
+def test_a_slow_channel_gets_its_storage_class_within_two_weeks():
+    def slow(size, days, count):
+        fold = a_fold([size] * count, token=joining.JOINS_BIT)
+        slices = tuple(
+            replace(one, first_tick=n * days * DAY_US, last_tick=(n + 1) * days * DAY_US)
+            for n, one in enumerate(fold.archives[0].slices)
+        )
+        fold.archives[0] = replace(fold.archives[0], slices=slices)
+        return fold
+
+    assert joins(slow(MB, 1, 15)) == joins(slow(1000, 7, 3), cold_storages={0}) == []
+    assert joins(slow(MB, 1, 15), cold_storages={0}) == [7, 7]
+    assert joins(joined := slow(7 * MB, 7, 200), cold_storages={0}) == []
+    assert joining.is_long_lived(joined, [(0, joined.archives[0].slices[0])], DEFAULTS)
 
 
 def test_a_join_keeps_its_index_and_its_record_small():

@@ -28,6 +28,8 @@ FEWEST_PARTS, MOST_PARTS = 32, 2_048
 WORTHWHILE_PARTS = 4
 MOST_INDEX_BYTES = 768 << 10  # a reader of one message fetches the whole index
 SOON_S = 7 * 86_400
+# With a storage class, a slow channel joins after this time, instead of waiting for a full slice.
+COLD_SPAN_US = 14 * 86_400_000_000
 # The token of an object has this bit if its storage class was chosen with joins in mind.
 JOINS_BIT = 1 << 63
 _GOLDEN_RATIO = 0.6180339887
@@ -66,7 +68,10 @@ def is_long_lived(
     fold: Fold, slices: Sequence[tuple[int, Slice]], settings: StreamSettings
 ) -> bool:
     """Return whether most of a new object is expected to stay, given its slices and their vcids."""
-    if any(may_be_joined(fold, vcid, one, settings) for vcid, one in slices):
+    if any(
+        may_be_joined(fold, vcid, one, settings) and not _may_go_cold((one,), settings)
+        for vcid, one in slices
+    ):
         return False
     staying = sum(
         one.size_bytes for vcid, one in slices if merging.stays(fold, vcid, one, settings)
@@ -102,6 +107,14 @@ def _is_half_full(one: Slice, full_bytes: int, span_us: int) -> bool:
         2 * weight_of(one) >= full_bytes
         or 2 * (one.last_tick - one.first_tick) >= span_us
         or 2 * one.index_bytes >= MOST_INDEX_BYTES
+    )
+
+
+def _may_go_cold(group: Sequence[Slice], settings: StreamSettings) -> bool:
+    """Return whether slices have waited long for a storage class, and are too large to be merged."""
+    return (
+        2 * (group[-1].last_tick - group[0].first_tick) >= COLD_SPAN_US
+        and merging.FEWEST * sum(map(weight_of, group)) > settings.archive_built_bytes
     )
 
 
@@ -143,6 +156,8 @@ class _Channel:
     def _is_left_alone(self, one: Slice) -> bool:
         if _is_half_full(one, self._full_bytes, self._span_us) or self._is_damaged(one):
             return True
+        if self._cold_storages and _may_go_cold((one,), self._settings):
+            return True
         if one.token & JOINS_BIT or not self._cold_storages:
             return False
         stored = self._fold.archive_objects.get(one.token)
@@ -160,6 +175,9 @@ class _Channel:
             if count and (is_over or index_bytes > MOST_INDEX_BYTES or self._is_left_alone(one)):
                 return count, True
             if total >= goal * self._full_bytes or span_us >= goal * self._span_us:
+                return count + 1, True
+            is_late = self._cold_storages and span_us >= goal * COLD_SPAN_US
+            if is_late and merging.FEWEST * total > self._settings.archive_built_bytes:
                 return count + 1, True
         return len(slices), len(slices) == MOST_PARTS
 
@@ -187,6 +205,7 @@ class _Channel:
         is_worthwhile = (
             len(group) >= (merging.MOST if is_fine else WORTHWHILE_PARTS)
             or 2 * total >= settings.archive_slice_bytes
+            or (bool(self._cold_storages) and _may_go_cold(group, settings))
         )
         is_due = is_worthwhile and not self._expires_soon(group)
         return [Run(Fate.JOIN if is_due else Fate.SETTLED, group)]
