@@ -12,7 +12,10 @@ import pytest
 from tests.integration.stores.test_full_disk import fill
 
 import woodpecker as wp
+from woodpecker.storage.local_files import TEMP_PREFIX
 from woodpecker.streaming import standalone
+from woodpecker.streaming.node.archive import store as archive_store
+from woodpecker.streaming.node.archive.joining import Join
 from woodpecker.streaming.standalone import Standalone
 
 JOBS = [b"%d" % number for number in range(10)]
@@ -118,3 +121,60 @@ async def test_an_earlier_read_does_not_keep_a_deleted_segment_on_the_disk(small
         await client.delete_channel("large")
         while shutil.disk_usage(small_disk).free < 20 << 20:
             await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize("is_noticed", [True, False], ids=["nearly full", "full"])
+async def test_a_join_that_runs_out_of_space_leaves_nothing_and_is_repeated(
+    small_disk, monkeypatch, is_noticed
+):
+    def uploads():
+        return [*small_disk.glob(f"**/archive/{TEMP_PREFIX}*")]
+
+    async def fill_halfway(*arguments):
+        async for part in parts_of(*arguments):
+            yield part
+            if not sizes:
+                sizes.extend(path.stat().st_size for path in uploads())
+                usage = shutil.disk_usage(small_disk)
+                left_bytes = usage.total // 4 + 300_000 if is_noticed else 0
+                others.write_bytes(bytes(usage.free - left_bytes))
+
+    async def reporting_run(join):
+        await quiet.wait()
+        try:
+            await run(join)
+        except wp.WoodpeckerError as error:
+            outcomes.put_nowait(str(error))
+            raise
+        outcomes.put_nowait("joined")
+
+    small = {"archive_block_bytes": 50_000, "archive_built_bytes": 100_000}
+    # Freeing would make room.
+    slow = {"archive_interval_ms": 50, "free_interval_ms": 600_000}
+    settings = replace(standalone.SETTINGS, **QUICK | small | slow)
+    monkeypatch.setattr(standalone, "SETTINGS", settings)
+    parts_of, run, sizes, others = Join._bytes, Join.run, [], small_disk / "of-others"
+    outcomes, quiet = asyncio.Queue(), asyncio.Event()
+    monkeypatch.setattr(Join, "_bytes", fill_halfway)
+    monkeypatch.setattr(Join, "run", reporting_run)
+    if is_noticed:
+        monkeypatch.setattr(archive_store, "ROOM_EVERY_BYTES", 1)
+    sent = [os.urandom(51_000) for _ in range(21)]
+    async with a_service(small_disk) as (service, client):
+        await create_channels(client)
+        channel = await client.open_channel("large")
+        async with channel.producer() as producer:
+            for payload in sent:
+                await producer.send(payload)
+            leader = service._member.node.leader_of(channel.pchannel)
+            while leader.sequencer.fold.uncopied:
+                await asyncio.sleep(0.02)
+            quiet.set()
+            assert ("no room" if is_noticed else "space") in await outcomes.get()
+            assert (len(sizes), uploads()) == (1, [])
+            if not is_noticed:
+                others.unlink()
+            await producer.send(b"later")
+        others.unlink(missing_ok=True)
+        assert await outcomes.get() == "joined"
+        assert [one.payload async for one in channel.consume(end="tail")] == [*sent, b"later"]

@@ -21,13 +21,13 @@ from woodpecker.app import backup
 from woodpecker.app.backup import channels, extracting
 from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.app.client import connect_through
-from woodpecker.client import export, large_objects
+from woodpecker.client import export, export_output, large_objects
 from woodpecker.codec import backup_place
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.archive.records import Replacement
+from woodpecker.streaming.core.archive.records import Replacement, Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.features import JOINS
@@ -282,3 +282,63 @@ async def test_a_backup_keeps_messages_that_are_purged_during_it(monkeypatch):
         await here.back_up()
         await bring_back(here, service, "t=new")
         assert await everything(service.native, "new") == before[21:]
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_tables_and_exports_read_a_joined_slice_in_parts(monkeypatch, tmp_path):
+    async def noting_get(store, key, **part):
+        data, info = await get(store, key, **part)
+        if key.endswith(name):
+            fetched.append(len(data))
+        return data, info
+
+    async def table_of(start, end=None):
+        leader.slices.evict(1 << 30)
+        fetched.clear()
+        table = await channel.to_arrow(start, end=end).read_all()
+        assert max(fetched) < (max(slices.WIDTHS) + 1) * slices.CHUNK_BYTES
+        return [(row["offset"], row["payload"]) for row in table.to_pylist()]
+
+    sizes = {"archive_slice_bytes": 1_000_000, "archive_built_bytes": 50_000}
+    settings = replace(standalone.settings_for(None), **sizes)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+    async with serving() as (here, service):
+        client, rows = service.connect(), [*enumerate(here.payloads(100, MESSAGE_BYTES))]
+        await client.create("t", partitions=2)
+        for _, payload in rows:
+            await client.produce("t", batch(payload))
+        places = [one[2] for one in await everything(service.native, "t")]
+        await asyncio.sleep(190)
+        leader, _, (joined, *_) = await archive_of(service, "t")
+        assert joined.messages >= 50
+        name = name_of(leader.sequencer.fold.archive_objects[joined.token])
+        channel = (await service.native.open_channel("t")).partition(0)
+        get, fetched = MemoryObjectStore.get, []
+        monkeypatch.setattr(MemoryObjectStore, "get", noting_get)
+
+        assert await table_of("earliest") == rows
+        assert sum(fetched) < 1.1 * joined.size_bytes
+        assert await table_of(places[20], places[22]) == rows[20:22]
+        assert sum(fetched) < 10 * MESSAGE_BYTES
+
+        fetched.clear()
+        await leader.log.export(tmp_path / "log.wal")
+        assert (max(fetched), sum(fetched)) == (large_objects.PART_BYTES, joined.size_bytes)
+        await here.store.import_log("copy", tmp_path / "log.wal")
+        copy = await here.store.open_log("copy")
+        assert await copy.objects.get(name) == await leader.log.objects.get(name)
+
+
+def test_a_planted_bug_that_keeps_half_of_a_deleted_object_is_found(tmp_path, monkeypatch):
+    monkeypatch.setattr(export_output.FileOutput, "_truncate", lambda _: None)
+    with pytest.raises(wp.Corrupt):
+        test_an_object_that_is_deleted_during_its_copy_is_left_out(
+            "directory", tmp_path, monkeypatch
+        )
+
+
+def test_a_planted_bug_that_divides_a_slice_without_its_notes_is_found(tmp_path, monkeypatch):
+    monkeypatch.setattr(Slice, "with_notes_of", lambda part, _: part)
+    with pytest.raises(AssertionError, match=r"\(0, False\)"):
+        test_a_large_slice_is_backed_up_and_restored("place", JOINS - 1, tmp_path)

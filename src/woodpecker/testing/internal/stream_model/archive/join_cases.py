@@ -33,6 +33,12 @@ JOINS = Part(
     mutants=(
         _mutant("a join gives a damaged block a new checksum", "damage", keeps_checksums=False),
         _mutant("a join leaves out a damaged block", "damage", needs_every_block=False),
+        _mutant(
+            "damage in the block with the start is ignored",
+            "trim",
+            "damage",
+            counts_as_damage=lambda kept, block: block.offsets.start >= kept.offset,
+        ),
         _mutant("a join is not read back", "damage", reads_back=False),
         _mutant("a successor records a join", "kill", ends_with_its_leader=False),
         _mutant("a join's object is swept before its record", spares_pending=False),

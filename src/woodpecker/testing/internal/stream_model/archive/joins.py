@@ -25,6 +25,7 @@ from woodpecker.streaming.core.batch_meta import Body, Cut, Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits import needs
 from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.node.archive.checked_blocks import Kept, kept_in
 from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.splits.family import Family, Log, reports_of
 from woodpecker.testing.internal.stream_model.splits.folds import (
@@ -47,6 +48,14 @@ class Block(NamedTuple):
     offsets: range
     is_damaged: bool = False
     is_refused: bool = False
+
+    @property
+    def end_offset(self) -> int:
+        return self.offsets.stop
+
+    @property
+    def end_seq(self) -> int:
+        return FIRST_SEQ + self.offsets.stop
 
     def damaged(self) -> Block:
         return Block(self.offsets, is_damaged=True, is_refused=True)
@@ -127,6 +136,7 @@ class Rules:
 
     is_trimmed: Callable[[range, int], bool] = lambda offsets, start: offsets.stop <= start
     is_needed: Callable[..., bool] = needs.is_needed
+    counts_as_damage: Callable[..., bool] = Kept.needs
     keeps_checksums: bool = True
     needs_every_block: bool = True
     reads_back: bool = True
@@ -166,7 +176,17 @@ class JoinModel(Model[State]):
     def fault(self, state: State) -> str | None:
         if state.backup and (loss := _loss(state, fold_of(state.backup))):
             return f"in the backup, {loss}"
-        return _loss(state, state.fold)
+        return _loss(state, state.fold) or self._misjudged_damage(state)
+
+    def _misjudged_damage(self, state: State) -> str | None:
+        """A backup or a verification must fail exactly if a retained message is damaged [C576]."""
+        kept = kept_in(state.fold, VCID)
+        for one in state.fold.archives[VCID].slices:
+            for block in state.blocks_of(one.token):
+                is_retained = block.offsets[-1] >= kept.offset
+                if block.is_refused and self.rules.counts_as_damage(kept, block) != is_retained:
+                    return f"a check from offset {kept.offset} misjudges damage in {block.offsets}"
+        return None
 
     def is_tidy(self, state: State) -> bool:
         """Whether only one object is left, without a trimmed block. This must stay within reach."""
