@@ -342,3 +342,28 @@ def test_a_planted_bug_that_divides_a_slice_without_its_notes_is_found(tmp_path,
     monkeypatch.setattr(Slice, "with_notes_of", lambda part, _: part)
     with pytest.raises(AssertionError, match=r"\(0, False\)"):
         test_a_large_slice_is_backed_up_and_restored("place", JOINS - 1, tmp_path)
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_partial_archive_is_backed_up_and_restored(monkeypatch):
+    settings = replace(standalone.settings_for(None), archive_dead_age_ms=60_000)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+    async with serving() as (here, service):
+        channel = await service.native.create_channel("t")
+        leader, _, _ = await archive_of(service, "t")
+        async with channel.producer() as producer:
+            for _ in range(2):
+                await producer.send_many(here.payloads(3))
+                leader.writer.roll()
+                await asyncio.sleep(1)
+        _, *kept = await everything(service.native, "t")
+        await channel.trim(kept[0][2])
+        await asyncio.sleep(400)
+        (only,) = (await archive_of(service, "t"))[2]
+        assert (only.messages, leader.earliest >= only.end_seq) == (2, True)
+        await here.back_up()
+        async with here.restored() as store, service_on(store) as copy:
+            assert await everything(copy.native, "t") == kept
+        await bring_back(here, service, "t=copy")
+        assert await everything(service.native, "copy") == kept

@@ -101,6 +101,7 @@ class Plan:
     stops_heirs: bool = False
     spares_users: bool = False
     trims: bool = False
+    adds_channels: bool = True
 
     def __str__(self) -> str:
         return " ".join(
@@ -154,7 +155,8 @@ def draw(seed: int) -> Plan:
         guests=rng.choice((0, 1, 2)),
         migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
-    if theme := _joins if seed % 13 == JOINING_SEED else THEMES[seed % len(THEMES)]:
+    theme = _joins if seed % 13 == JOINING_SEED else THEMES[seed % len(THEMES)]
+    if theme := _one_channel if seed % 39 == ONE_CHANNEL_SEED else theme:
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan, rng)
         return plan
@@ -252,7 +254,17 @@ def _joins(plan: Plan, rng: random.Random) -> None:
     plan.settings = with_joins(with_tiny_archive(rng, plan.settings))
 
 
+def _one_channel(plan: Plan, rng: random.Random) -> None:
+    """A log's only channel is trimmed, so that it gets a partial archive [C565]."""
+    strikes = plan.strikes
+    _joins(plan, rng)
+    plan.channels, plan.adds_channels, plan.strikes, plan.progress = 1, False, strikes, ""
+    plan.kafka_producers = plan.kafka_readers = rng.choice((0, 1))
+    plan.retention_age_s = rng.choice((8, plan.retention_age_s))
+
+
 JOINING_SEED = 11  # of every thirteen
+ONE_CHANNEL_SEED = 4  # of every 39
 # Seeds take turns. A theme brings together what would rarely meet by chance; None stands for none.
 THEMES = (_deposed, _resets, None, _checkpoints, _broadcasts, _impatient, None, _deletions)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.errors import OutcomeUnknown, OutOfRange, Unavailable
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -86,7 +86,8 @@ class Show(Course):
         async with opened(town, machine, "ch0") as channel:
             while town.loop.time() < town.plan.active_s:
                 await asyncio.sleep(2)
-                with suppress(Unavailable, OutcomeUnknown):
+                # A short retention may overtake this reader.
+                with suppress(Unavailable, OutcomeUnknown, OutOfRange):
                     if found := [one.position async for one in channel.consume(end="tail")]:
                         await channel.trim(machine.rng.choice(found[:5]).seq)
 

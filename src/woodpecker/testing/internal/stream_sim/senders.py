@@ -150,7 +150,8 @@ class ProducerUser:
             while not self._is_over:
                 try:
                     await self._produce(channel)
-                    await self._found(client)
+                    if plan.adds_channels:
+                        await self._found(client)
                 except BORNE as error:
                     self._town.coverage[f"producer ended: {error.code}"] += 1
                     await asyncio.sleep(AGAIN_S)
