@@ -136,7 +136,9 @@ async def _trim(run, load):
         for number in range(channel.partitions):
             partition = channel.partition(number)
             messages = [one async for one in partition.consume(end="tail")]
-            trimmed = await partition.trim(run.rng.choice(messages[:5]).position)
+            # A trim keeps a batch whole, so the choice must reach beyond the first one.
+            borders = [one.position for one in messages if not one.position.index]
+            trimmed = await partition.trim(run.rng.choice(borders[:5]))
             for one in messages:
                 if one.position < trimmed.position:
                     load.history.note("trimmed", TRIMMED, number, *record_of(one))
