@@ -72,6 +72,16 @@ def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tm
     check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
 
 
+@pytest.mark.parametrize("most", [2, 100])
+def test_one_slowed_channel_makes_the_autoscaler_add_the_last_member(most):
+    objects, _, _ = rendered(f"{SCALING},autoscaling.whenSlowed=true,autoscaling.maxMembers={most}")
+    (scaler,) = (one["spec"] for one in objects if one["kind"] == "HorizontalPodAutoscaler")
+    _, slowed = scaler["metrics"]
+    target = int(slowed["pods"]["target"]["averageValue"].removesuffix("m")) / 1000
+    # Kubernetes ignores a value within a tenth of its target.
+    assert 1 / (most - 1) > 1.1 * target > 0
+
+
 def test_an_unknown_value_is_refused_by_name():
     with pytest.raises(ValueError, match="enabled"):
         rendered("tls.enabled=true")
