@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -91,6 +92,7 @@ class GrpcDialer:
         self._former: list[
             grpc.aio.Channel
         ] = []  # opened with certificates that have since changed
+        self._users: Counter[str] = Counter()  # the calls and streams in progress, by address
         self._tasks = TaskSet(runtime)
         self._watches = TaskSet(runtime)
         self._streams: dict[int, GrpcStream] = {}
@@ -115,6 +117,22 @@ class GrpcDialer:
                 await asyncio.gather(*self._watches, return_exceptions=True)
 
     # --- for endpoints and streams ---
+
+    def acquire(self, address: str) -> None:
+        """Note that a call or stream begins. Call ``release`` when it has ended.
+
+        gRPC resolves a name when it loses a connection, and tries that address at the next call,
+        however much later. A pod has a new address by then, and the old one drops packets. So a
+        channel that is neither connected nor in use is replaced.
+        """
+        channel = None if self._users[address] or self.is_closed else self._channels.get(address)
+        if channel is not None and channel.get_state() is grpc.ChannelConnectivity.IDLE:
+            self._tasks.spawn(self._channels.pop(address).close(), "close an idle channel")
+        self._users[address] += 1
+
+    def release(self, address: str) -> None:
+        """See ``acquire``."""
+        self._users[address] -= 1
 
     def channel(self, address: str) -> grpc.aio.Channel:
         """Return the channel to ``address``. Raises: Refused(UNAVAILABLE): the dialer is closed."""
@@ -251,7 +269,11 @@ class GrpcEndpoint:
         return self._open(StreamKind.STATUS)
 
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
-        return await self._call(request, timeout_ms, may_renew=True)
+        self._dialer.acquire(self.address)
+        try:
+            return await self._call(request, timeout_ms, may_renew=True)
+        finally:
+            self._dialer.release(self.address)
 
     async def _call(self, request: Request[Reply], timeout_ms: int, *, may_renew: bool) -> Reply:
         method = UNARY[type(request)]
@@ -386,9 +408,11 @@ class GrpcStream:
             self._out.cut()
 
     def _begin(self, dialer: GrpcDialer, method: StreamMethod) -> None:
+        dialer.acquire(self.address)
         try:
             channel = dialer.channel(self.address)
         except Refused:
+            dialer.release(self.address)
             self.cut()
             return
         open_stream: Any = channel.stream_stream(method.path)
@@ -399,6 +423,7 @@ class GrpcStream:
             self._call, dialer.settings, is_client=True, least_frame_bytes=least_bytes
         )
         self._call.add_done_callback(lambda _: route.cut())
+        self._call.add_done_callback(lambda _: dialer.release(self.address))
         dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
 
     async def send(self, frame: Any) -> None:
