@@ -9,8 +9,10 @@ from dataclasses import replace
 import pytest
 from tests.seeds import drawn
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.host.ports import free_port
 from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.tls import own_certificate_problem
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles import rollout
 from woodpecker.server.roles.member import MemberProcess, MemberSettings
@@ -128,3 +130,8 @@ async def test_a_member_that_joins_ready_ones_runs_at_once_and_is_ready_later(st
     slow, quick = start("slow", access), start("quick", rotating, settle_ms=1)
     await until(lambda: not quick.waits_for and slow.waits_for == rollout.SETTLING)
     assert old._streaming.settings.stream.settle_ms == 600_000
+
+
+def test_an_expired_certificate_is_an_error(tmp_path):
+    with pytest.raises(InvalidRequest, match="has expired"):
+        own_certificate_problem(with_tls(tmp_path, days=-1), f"{HOST}:7300")

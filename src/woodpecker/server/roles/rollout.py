@@ -158,6 +158,9 @@ class RolloutRole:
         """Begin the wait, if the member has joined others that are ready."""
 
         async def settle() -> None:
+            # The wait begins once the coordinator has found the new address, as its own wait does.
+            while process.waits_for != SETTLING:
+                await process.runtime.sleep_ms(PAUSE_MS)
             await process.runtime.sleep_ms(self._settle_ms)
             self.waits_for = ""
 
