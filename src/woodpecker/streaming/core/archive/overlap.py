@@ -66,8 +66,9 @@ class Unrecorded:
         # Another retention may want the messages that were skipped.
         if part.limits not in (None, limits_of(fold, vcid)):
             return False
-        # A channel that was emptied before its first round no longer holds the log back [C57].
-        is_wanted = vcid in fold.uncopied or vcid in fold.archives
+        # A channel that was emptied before its first full round no longer holds the log back [C57].
+        archive = fold.archives.get(vcid)
+        is_wanted = vcid in fold.uncopied or (archive is not None and not archive.is_partial)
         return is_wanted and not part.is_abandoned and may_extend(fold, part.extension)
 
     def recorded(self, part: Part) -> None:
