@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import re
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.unit.streaming.node.kit import VCID
+from tests.seeds import seeds
+from tests.unit.streaming.node.kit import VCID, produce, until
 from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic
 from tests.unit.streaming.node.test_archive_joining import upgrade
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied
@@ -16,6 +18,8 @@ from woodpecker.core.space import SHORT_LIVED
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.batch_meta import Keep, Trim
 from woodpecker.streaming.core.read.marks import part_bytes
+from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.locating import position_at
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.streaming.node.upkeep import retention
@@ -27,6 +31,7 @@ QUICK = {
     "archive_interval_ms": 2000,
     "free_interval_ms": 2000,
     "free_patience_ms": 2000,
+    "sweep_interval_ms": DAY_S * 1000 // 24,
 }
 
 
@@ -62,14 +67,18 @@ def stored(topic, part=""):
     return sorted({int(number) for number in re.findall(rb"<message (\d+)>", data)})
 
 
-async def check_a_day_later(topic, start, end=16):
-    kept = [*range(start, end)]
+async def wait_until_stored(topic, kept):
     for _ in range(8):
         await asyncio.sleep(DAY_S / 8)
         await topic.member.site.client.run_background()
         if stored(topic) == kept:
             break
     assert stored(topic) == kept
+
+
+async def check_a_day_later(topic, start, end=16):
+    kept = [*range(start, end)]
+    await wait_until_stored(topic, kept)
     assert await topic.settled(0) == [(at, *pairs(at)[0]) for at in kept]
 
 
@@ -159,6 +168,90 @@ async def test_a_trim_that_names_no_offset_is_purged_too(is_shared):
             await copied(topic.member)
         leader.starts.move(VCID, Trim(before=(await position_at(leader, VCID, 5)).seq))
         await check_a_day_later(topic, 5)
+
+
+@on_virtual_time
+async def test_frequent_changes_of_the_leader_do_not_keep_the_segment():
+    async with four_segments() as topic:
+        await delete_below(topic.member.leader, VCID, 6)
+        for _ in range(2):
+            await topic.change_leader()
+            await asyncio.sleep(DAY_S / 32)
+        assert stored(topic, "archive/") == [6, 7]
+
+
+@on_virtual_time
+async def test_a_slow_round_does_not_move_the_start_of_an_emptied_channel(monkeypatch):
+    async def write_late(*arguments):
+        await delete_below(leader, VCID, 16)
+        await until(lambda: leader.earliest > leader.sequencer.fold.vchannels[VCID].trim_before)
+        await write(*arguments)
+
+    async with four_segments() as topic:
+        leader, write = topic.member.leader, ArchiveStore.write
+        *_, (last, _) = (await topic.natively())[-1]
+        await delete_below(leader, VCID, 2)
+        await check_a_day_later(topic, 2)
+        monkeypatch.setattr(ArchiveStore, "write", write_late)
+        await delete_below(leader, VCID, 6)
+        await check_a_day_later(topic, 16)
+        await topic.kafka(*pairs(16))
+        after = Start(form=StartForm.AFTER, value=last.seq, index=last.index)
+        assert [offset for offset, *_ in await topic.natively(start=after)] == [16]
+
+
+async def share_or_limit(topic, how):
+    if how == "second channel":
+        await topic.cluster.create(topic.member, OTHER)
+    else:
+        await topic.set_policy(compact=how == "compaction", retention_bytes=1 << 30)
+
+
+@pytest.mark.parametrize("seed", seeds(1, slow=60))
+@on_virtual_time
+async def test_any_order_of_writes_trims_and_leaders_keeps_exactly_the_untrimmed(seed):
+    rng, sent, pending, start = random.Random(seed), [], [], 0
+    later = rng.choice(["", "", "", "second channel", "compaction", "size limit"])
+    settings = QUICK | {"tail_bytes": rng.choice([1, 1 << 20]), "transaction_keep_alive_ms": 60_000}
+
+    async def add_to_transaction(new, *, commit):
+        keys, values = map(list, zip(*new, strict=True))
+        await other.put(*values, keys=keys, txn_number=number, begin=not pending, commit=commit)
+        pending.extend(new)
+        if commit:
+            sent.extend(pending)
+            pending.clear()
+
+    async with a_topic(**settings) as topic:
+        other, number = await produce(topic.cluster, topic.member, "b"), 0
+        for step in range(40):
+            new = [(b"%d" % at, b"<message %d>" % at) for at in (2 * step, 2 * step + 1)]
+            action = rng.choice(["send", "transaction", "roll", "trim", "wait"] * 3 + ["leader"])
+            if step == 30 and later:
+                await share_or_limit(topic, later)
+            if action == "transaction" or (
+                pending and (action in ("wait", "leader") or step == 39)
+            ):
+                number += not pending
+                must_end = action == "leader" or step == 39
+                await add_to_transaction(new, commit=must_end or rng.random() < 0.3)
+            elif action == "send":
+                await rng.choice([topic.kafka, topic.native])(*new)
+                sent += new
+            if action == "roll":
+                await roll(topic)
+            elif action == "trim":
+                start = min(len(sent), start + rng.choice([1, 1, 2, 3, 9]))
+                await delete_below(topic.member.leader, VCID, start)
+            elif action == "leader":
+                await topic.change_leader()
+                other = await produce(topic.cluster, topic.member, "b")
+            expected = [(at, *one) for at, one in enumerate(sent)][start:]
+            assert await topic.settled(rng.uniform(0, 20) * (action == "wait")) == expected
+        kept = sorted(int(key) for key, _ in sent[start:])
+        await wait_until_stored(topic, kept)
+        await topic.change_leader()
+        assert await topic.settled(0) == expected
 
 
 def test_the_offset_index_of_100_tb_has_fewer_than_26_000_parts():

@@ -36,13 +36,14 @@ def patience_ms(vcid: int, settings: StreamSettings, *, is_inherited: bool) -> f
     return settings.archive_dead_age_ms * goal_of(vcid) / (96 if is_inherited else 6)
 
 
-def segment_patience_ms(settings: StreamSettings) -> float:
+def segment_patience_ms(settings: StreamSettings, *, is_inherited: bool) -> float:
     """Return how long a segment may keep removed messages before its rest is copied [C565].
 
     By default that is longer than a segment is open, so a start that keeps pace with the producers
     causes no copying. It also leaves time for a purge of the copy, and for moving its neighbours.
+    A new leader cannot know how long its predecessors have waited, so it waits less.
     """
-    return settings.archive_dead_age_ms / 16
+    return settings.archive_dead_age_ms / (96 if is_inherited else 16)
 
 
 def has_inexact_start(fold: Fold, vcid: int) -> bool:

@@ -22,6 +22,7 @@ class TrimmedSegment:
         self._watched = -1  # the seq of that message
         self._due_ms: float | None = None  # None once its segment can go
         self._needed = -1  # from where the log was needed when that segment was last looked up
+        self._is_first_look = True
 
     def last_removed(self) -> int | None:
         """Return the seq of the last removed message, unless there is none or the log is archived."""
@@ -34,6 +35,7 @@ class TrimmedSegment:
     async def goal(self) -> Goal | None:
         """Return how far the log must be copied now, if at all. Raises: Refused, WoodpeckerError."""
         leader, now_ms = self._leader, self._leader.runtime.monotonic_ms()
+        is_inherited, self._is_first_look = self._is_first_look, False
         if (last := self.last_removed()) is None:
             return None
         (vcid,) = self._fold.vchannels
@@ -46,7 +48,8 @@ class TrimmedSegment:
             elif now_ms >= self._due_ms:
                 return await self._next_goal(vcid, needed)
         if self._due_ms is None and last > self._watched:
-            self._watched, self._due_ms = last, now_ms + segment_patience_ms(leader.settings)
+            wait_ms = segment_patience_ms(leader.settings, is_inherited=is_inherited)
+            self._watched, self._due_ms = last, now_ms + wait_ms
         return None
 
     async def _next_goal(self, vcid: int, needed: int) -> Goal | None:
