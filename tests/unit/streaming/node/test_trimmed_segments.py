@@ -200,6 +200,25 @@ async def test_a_slow_round_does_not_move_the_start_of_an_emptied_channel(monkey
         assert [offset for offset, *_ in await topic.natively(start=after)] == [16]
 
 
+@pytest.mark.parametrize("is_replaced", [False, True])
+@on_virtual_time
+async def test_the_object_of_an_unrecorded_first_round_is_deleted(is_replaced, monkeypatch):
+    async def write_in_vain(*arguments):
+        await write(*arguments)
+        await emptied.wait()
+
+    write, emptied = ArchiveStore.write, asyncio.Event()
+    monkeypatch.setattr(ArchiveStore, "write", write_in_vain)
+    async with four_segments() as topic:
+        await delete_below(topic.member.leader, VCID, 6)
+        await until(lambda: stored(topic, "archive/"))
+        await delete_below(topic.member.leader, VCID, 16)
+        if is_replaced:
+            await topic.change_leader()
+        emptied.set()
+        await check_a_day_later(topic, 16)
+
+
 async def share_or_limit(topic, how):
     if how == "second channel":
         await topic.cluster.create(topic.member, OTHER)

@@ -29,7 +29,7 @@ from woodpecker.streaming.core.archive.records import (
     Policy,
     Replacement,
 )
-from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.features import ARCHIVE, PARTIAL_ARCHIVES
 from woodpecker.streaming.core.fold import Fold
 
 PREFIX = "archive/"
@@ -74,6 +74,14 @@ def is_archived(fold: Fold) -> bool:
 def has_archive(fold: Fold) -> bool:
     """Return whether a log may have slices, if only those of a trimmed segment [C565]."""
     return bool(fold.archives) or is_archived(fold)
+
+
+def may_have_objects(fold: Fold) -> bool:
+    """Return whether a round may have written objects, even if none was ever recorded [C565]."""
+    return has_archive(fold) or (
+        fold.features >= PARTIAL_ARCHIVES
+        and any(one.trim_before for one in fold.vchannels.values())
+    )
 
 
 def log_low(fold: Fold, vcid: int) -> int:

@@ -9,7 +9,12 @@ from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import Plan, Waiting, is_roll_due, plan
-from woodpecker.streaming.core.archive.rules import has_archive, is_archived, needed_from
+from woodpecker.streaming.core.archive.rules import (
+    has_archive,
+    is_archived,
+    may_have_objects,
+    needed_from,
+)
 from woodpecker.streaming.core.batch_meta import Limit
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import CheckpointsRecord
@@ -75,7 +80,7 @@ class Freeing:
         has_slices, _ = marks = self._marks()
         if self._marked < marks:
             await self._mark()
-        if has_slices and self._is_sweep_due():
+        if self._is_sweep_due():
             await self._sweep()
         elif self._are_reports_due():
             await self._family.read()
@@ -86,7 +91,7 @@ class Freeing:
         stored = await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))
         record = stored.record or CheckpointsRecord()
         layout = await layout_of(leader)
-        if has_slices:
+        if may_have_objects(leader.sequencer.fold):
             self._dead.release(layout.safe)
             await self._needs.publish(layout.safe)
         waiting = self._with_unsafe(waiting)
@@ -109,7 +114,7 @@ class Freeing:
     def _is_sweep_due(self) -> bool:
         leader = self._leader
         is_time = leader.runtime.monotonic_ms() >= self._next_sweep_ms
-        return is_time and has_archive(leader.sequencer.fold)
+        return is_time and may_have_objects(leader.sequencer.fold)
 
     def _are_reports_due(self) -> bool:
         return self._family.is_due(keeps_objects=self._dead.has_lent)
@@ -118,7 +123,7 @@ class Freeing:
         fold = self._leader.sequencer.fold
         if fold.next_seq > self._seen_end:
             self._news_end = self._seen_end = fold.next_seq
-        if not has_archive(fold):
+        if not may_have_objects(fold):
             return Waiting(unneeded=self._retention.unneeded, news_end=self._news_end)
         self._dead.notice()
         self._needs.notice()
@@ -131,8 +136,10 @@ class Freeing:
         return self._with_unsafe(waiting)
 
     def _follows_archive(self) -> bool:
-        """Return False once the start has passed a partial archive, so that ``Retention`` trims."""
+        """Return False if ``Retention`` trims: with no archive, or once it has passed a partial one."""
         fold = self._leader.sequencer.fold
+        if not has_archive(fold):
+            return False
         return is_archived(fold) or needed_from(fold) >= self._retention.unneeded
 
     def _with_unsafe(self, waiting: Waiting) -> Waiting:
