@@ -97,8 +97,10 @@ BY_FILE = -n $(JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
 test-long: $(DEV)
 	@$(PYTEST) --tier integration --tier deep --tier kill $(BY_FILE) $(ARGS)
 
+# The second run has the tests that need the machine to themselves.
 test-release: $(DEV)
 	@$(PYTEST) --release -n $(WAITING_JOBS) --dist loadgroup --timeout 600 $(HUNG)3100 $(ARGS)
+	@$(PYTEST) --release --timeout 600 $(HUNG)3100 $(ARGS)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 

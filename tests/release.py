@@ -1,11 +1,12 @@
-"""Runs the release suite, which is the slow tier, so that it can resume after an interruption.
+"""Runs the release suite, which is the slow tier, in as many parts as it takes.
 
-``pytest --release`` notes each outcome in a journal of the commit, and leaves out the tests that
-have passed there. Once all have passed, it names the commit in ``last_release_run.txt``. After a late
-fix, ``--carry-over COMMIT`` keeps the outcomes of an earlier commit, and the record says so.
+``pytest --release`` notes each outcome in ``release_journal.jsonl``, and leaves out the tests that
+have passed. A change to ``src`` discards those outcomes, whereas a repaired test or page does not.
+To resume on another machine, commit the journal.
 
-After such a fix, run CI again, and the slow tests that the fix can affect. The record also names
-every test that needed a second try.
+Paths and ``-k`` choose a part. A run with several workers is a part too, because it leaves out the
+tests that are marked ``alone``. Once a run without such a choice has passed, it replaces the journal
+with ``last_release_run.txt``. A skipped test has not passed.
 """
 
 from __future__ import annotations
@@ -13,24 +14,27 @@ from __future__ import annotations
 import json
 import subprocess
 import time
-from collections import Counter
 from pathlib import Path
 
 import pytest
 
-RECORD = "tests/last_release_run.txt"
+RECORD, JOURNAL_FILE = "tests/last_release_run.txt", "tests/release_journal.jsonl"
 # The clusters of ``partial`` need a core, so these tests with one process each run beside them.
 FIRST = {"partial", "exhaustive", "growth", "property", "simulation", "stateful"}
+CHOICES = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
 
 
 class Journal:
-    """The outcomes of all attempts at one commit, one line for each."""
+    """The outcomes of all attempts at one tree of ``src``, one line for each."""
 
-    def __init__(self, root, commit):
-        self.commit = commit
-        self.path = root / ".cache/release" / f"{commit}.jsonl"
-        self.path.parent.mkdir(parents=True, exist_ok=True)
-        self.path.touch()
+    def __init__(self, root, tree):
+        self.tree = tree
+        self.path = root / JOURNAL_FILE
+
+    def begin(self):
+        """Discard the outcomes of any other tree."""
+        if not self.path.exists() or not self.path.read_text().startswith(f'"{self.tree}"'):
+            self.path.write_text(json.dumps(self.tree))
 
     def note(self, **entry):
         # The line break comes first, so that a line which a crash has torn stays alone.
@@ -41,29 +45,25 @@ class Journal:
         lines = self.path.read_text().splitlines()
         return [json.loads(line) for line in lines if line.endswith("}")]
 
-    def carry_over(self, earlier):
-        known = self.entries()
-        for entry in earlier.entries():
-            if (carried := {"commit": earlier.commit} | entry) not in known:
-                self.note(**carried)
+    def tests(self, *outcomes):
+        return {one["test"] for one in self.entries() if one["outcome"] in outcomes}
 
-    def tests(self, outcome):
-        return {one["test"] for one in self.entries() if one.get("outcome") == outcome}
+    def passed(self):
+        return self.tests("passed", "xfailed")
 
     def summary(self):
         minutes = sum(one["seconds"] for one in self.entries()) / 60
-        passed, failed = self.tests("passed"), self.tests("failed")
-        commits = Counter(
-            one.get("commit", self.commit) for one in self.entries() if one["outcome"] == "passed"
-        )
-        is_whole = commits.keys() == {self.commit}
-        how = "last passed whole" if is_whole else "was last completed, after late fixes,"
+        passed, failed, skipped = self.passed(), self.tests("failed"), self.tests("skipped")
+        remarks = {
+            "Passed only on a later try": failed & passed,
+            "Skipped at first, and passed later": skipped & passed,
+            "Failed as expected": self.tests("xfailed"),
+            "Did not pass, and no longer has this name": (failed | skipped) - passed,
+        }
         lines = [
-            f"The release suite {how} at commit {self.commit}.",
+            f"The release suite last passed whole with the tree {self.tree} as src.",
             f"It had {len(passed)} tests, and took {minutes:.0f} minutes.",
-            *(f"Passed at {commit}: {count}" for commit, count in commits.items() if not is_whole),
-            *(f"Passed only on a later try: {test}" for test in sorted(failed & passed)),
-            *(f"Failed, and no longer has this name: {test}" for test in sorted(failed - passed)),
+            *(f"{remark}: {test}" for remark, tests in remarks.items() for test in sorted(tests)),
         ]
         return "\n".join(lines) + "\n"
 
@@ -71,32 +71,37 @@ class Journal:
 class Recorder:
     """Notes the outcomes in the main process, which the workers report to."""
 
-    def __init__(self, journal):
-        self._journal = journal
+    def __init__(self, journal, *, is_part):
+        self._journal, self._is_part = journal, is_part
         self._outcomes = {}
         self._has_failed = False
         self._noted_s = time.monotonic()
 
+    def pytest_collectreport(self, report):
+        self._has_failed |= not report.passed
+
     def pytest_runtest_logreport(self, report):
-        if not report.passed and not hasattr(report, "wasxfail"):
-            self._outcomes[report.nodeid] = "failed"
+        if hasattr(report, "wasxfail"):
+            self._outcomes[report.nodeid] = "xfailed"
+        elif not report.passed:
+            self._outcomes[report.nodeid] = report.outcome
             self._has_failed = True
-        if report.when == "teardown":
+        # A test whose worker has crashed gets one report, which belongs to no phase.
+        if report.when not in ("setup", "call"):
             now_s, outcome = time.monotonic(), self._outcomes.pop(report.nodeid, "passed")
-            self._journal.note(test=report.nodeid, outcome=outcome, seconds=now_s - self._noted_s)
-            self._noted_s = now_s
+            seconds, self._noted_s = round(now_s - self._noted_s, 2), now_s
+            self._journal.note(test=report.nodeid, outcome=outcome, seconds=seconds)
 
     def pytest_sessionfinish(self, session, exitstatus):
-        passed = self._journal.tests("passed")
-        # No test is left to run if the interruption came just after the last one.
+        # No test is left to run if earlier parts have covered them all.
         is_over = exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
-        if not is_over or not passed:
-            return
-        if self._has_failed:
+        if is_over and self._has_failed:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
-            return
-        session.exitstatus = pytest.ExitCode.OK
-        (session.config.rootpath / RECORD).write_text(self._journal.summary())
+        elif is_over and self._journal.passed():
+            session.exitstatus = pytest.ExitCode.OK
+            if not self._is_part:
+                (session.config.rootpath / RECORD).write_text(self._journal.summary())
+                self._journal.path.unlink()
 
 
 JOURNAL = pytest.StashKey[Journal]()
@@ -104,7 +109,6 @@ JOURNAL = pytest.StashKey[Journal]()
 
 def pytest_addoption(parser):
     parser.addoption("--release", action="store_true", help="run or resume the release suite")
-    parser.addoption("--carry-over", metavar="COMMIT", help="keep its outcomes, with --release")
 
 
 def _git(root: Path, *words: str) -> str:
@@ -112,33 +116,31 @@ def _git(root: Path, *words: str) -> str:
 
 
 def pytest_configure(config):
+    config.addinivalue_line("markers", "alone: the release suite runs no other test beside it")
     options, root = config.option, config.rootpath
     if not options.release:
-        if options.carry_over:
-            raise pytest.UsageError("--carry-over needs --release")
         return
-    choices = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob")
-    if any(getattr(options, name) for name in (*choices, "collectonly")):
-        raise pytest.UsageError("--release runs the whole suite: for a part, use make test-slow")
-    if changed := _git(root, "status", "--porcelain", "--", ".", f":!{RECORD}"):
+    if options.collectonly or options.setuponly or options.setupplan:
+        raise pytest.UsageError("--release runs tests: to list them, use --tier slow")
+    if changed := _git(root, "status", "-s", "--", ".", f":!{RECORD}", f":!{JOURNAL_FILE}"):
         raise pytest.UsageError(f"--release tests a commit, so commit these first:\n{changed}")
     options.tier = ["slow"]
-    config.stash[JOURNAL] = journal = Journal(root, _git(root, "rev-parse", "HEAD"))
+    config.stash[JOURNAL] = journal = Journal(root, _git(root, "rev-parse", "HEAD:src"))
     if not hasattr(config, "workerinput"):
-        if options.carry_over:
-            earlier = Journal(root, _git(root, "rev-parse", options.carry_over))
-            if earlier.commit == journal.commit or not earlier.entries():
-                raise pytest.UsageError(
-                    "--carry-over needs an earlier commit at which the suite ran"
-                )
-            journal.carry_over(earlier)
-        config.pluginmanager.register(Recorder(journal))
+        journal.begin()
+        is_part = any(getattr(options, name, None) for name in (*CHOICES, "numprocesses"))
+        is_part |= config.invocation_params.dir != root
+        config.pluginmanager.register(Recorder(journal, is_part=is_part))
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     if journal := config.stash.get(JOURNAL, None):
-        passed = journal.tests("passed")
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
-        items[:] = [item for item in items if item.nodeid not in passed]
+        passed, has_company = journal.passed(), hasattr(config, "workerinput")
+
+        def is_left_out(item):
+            return item.nodeid in passed or (has_company and item.get_closest_marker("alone"))
+
+        config.hook.pytest_deselected(items=list(filter(is_left_out, items)))
+        items[:] = [item for item in items if not is_left_out(item)]
         items.sort(key=lambda item: item.path.parent.name not in FIRST)

@@ -1,11 +1,11 @@
-"""The release suite resumes where it stopped, and names a commit only once all its tests passed."""
+"""The release suite resumes where it stopped, and names a source only once all its tests passed."""
 
 import os
 import subprocess
 import sys
 
 import pytest
-from tests.release import RECORD
+from tests.release import JOURNAL_FILE, RECORD
 from tests.seeds import ROOT
 
 pytestmark = pytest.mark.integration
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.integration
 SUITE = """
 import os, pathlib, pytest
 
-@pytest.mark.parametrize("name", "abc")
+@pytest.mark.parametrize("name", ["a", "b", pytest.param("c", marks=pytest.mark.alone)])
 def test_it(name):
     with open(".cache/ran", "a") as ran:
         ran.write(name)
@@ -29,6 +29,9 @@ class Project:
     def __init__(self, root):
         self.root, self.record = root, root / RECORD
         self.record.parent.mkdir()
+        for name in ("src", ".cache"):
+            (root / name).mkdir()
+        (root / "src/code.py").touch()
         (root / "test_it.py").write_text(SUITE)
         (root / ".gitignore").write_text(".cache\n.pytest_cache\n__pycache__\n")
         self.git("init", "-q")
@@ -63,39 +66,37 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert project.run(trouble="c skips") == (1, "c")
     assert not project.record.exists()
     assert project.run() == (0, "c")
-    commit, count, retried = project.record.read_text().splitlines()
-    assert project.git("rev-parse", "HEAD") in commit
+    tree, count, *remarks = project.record.read_text().splitlines()
+    assert project.git("rev-parse", "HEAD:src") in tree
     assert "3 tests" in count
-    assert retried == "Passed only on a later try: test_it.py::test_it[c]"
+    assert remarks == [
+        "Passed only on a later try: test_it.py::test_it[c]",
+        "Skipped at first, and passed later: test_it.py::test_it[c]",
+    ]
+    assert not (project.root / JOURNAL_FILE).exists()
+
+
+def test_a_change_of_the_source_discards_the_outcomes(project):
+    assert project.run(trouble="c fails") == (1, "abc")
+    (project.root / "src/code.py").write_text("FIXED = True")
+    assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
     project.commit()
     assert project.run() == (0, "abc")
 
 
-def test_after_a_late_fix_the_record_says_what_passed_at_which_commit(project):
-    assert project.run(trouble="c fails") == (1, "abc")
-    project.commit()
-    assert project.run("--carry-over=HEAD") == (pytest.ExitCode.USAGE_ERROR, "")
-    assert project.run("--carry-over=HEAD~", trouble="c fails") == (1, "c")
-    assert project.run("--carry-over=HEAD~") == (0, "c")
-    first, _, *rest = project.record.read_text().splitlines()
-    assert "whole" not in first
-    assert rest == [
-        f"Passed at {project.git('rev-parse', 'HEAD~')}: 2",
-        f"Passed at {project.git('rev-parse', 'HEAD')}: 1",
-        "Passed only on a later try: test_it.py::test_it[c]",
-    ]
-
-
 def test_renaming_a_failed_test_does_not_hide_its_failure(project):
     assert project.run(trouble="c fails") == (1, "abc")
-    (project.root / "test_it.py").write_text(SUITE.replace('"abc"', '"abd"'))
+    (project.root / "test_it.py").write_text(SUITE.replace('"c"', '"d"'))
     project.commit()
-    assert project.run("--carry-over=HEAD~") == (0, "d")
+    assert project.run() == (0, "d")
     assert "no longer has this name: test_it.py::test_it[c]" in project.record.read_text()
 
 
-def test_a_part_of_the_suite_or_uncommitted_code_is_refused(project):
-    assert project.run("-k", "a") == (pytest.ExitCode.USAGE_ERROR, "")
-    (project.root / "test_it.py").write_text("def test_nothing(): pass")
-    assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
+def test_parts_add_up_and_workers_leave_out_the_tests_that_run_alone(project):
+    workers = "-p", "xdist.plugin", "-n", "1", "--max-worker-restart=0"
+    assert project.run("test_it.py::test_it[a]") == (0, "a")
+    assert project.run(*workers, trouble="b dies") == (1, "b")
+    assert project.run(*workers) == (0, "b")
     assert not project.record.exists()
+    assert project.run() == (0, "c")
+    assert "later try: test_it.py::test_it[b]" in project.record.read_text()
