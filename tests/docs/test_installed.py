@@ -21,7 +21,8 @@ def git_url(revision):
 
 
 @pytest.mark.parametrize(
-    ("form", "release"), [("wheel", "e1653240"), ("git", "e1953cc0"), ("git", "06ecce13")]
+    ("form", "release"),
+    [("wheel", "e1653240"), ("git", "e1953cc0"), ("git", "06ecce13"), ("wheel", "06ecce13")],
 )
 def test_the_installed_package(form, release, seaweed, shell):
     venv = shell.directory / "venv"
