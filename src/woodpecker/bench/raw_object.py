@@ -16,6 +16,7 @@ from woodpecker.storage.url import StoreSettings
 
 PUT_BYTES = 4 << 20
 AT_ONCE = 8
+DELETED_AT_ONCE = 64
 
 
 class RawStore:
@@ -26,13 +27,17 @@ class RawStore:
         self._prefix = "/".join(part for part in (settings.path, "raw") if part)
         self._bodies = [os.urandom(PUT_BYTES) for _ in range(AT_ONCE)]
         self._small = os.urandom(1024)
-        self._number = 0
+        self._number = self._deleted = 0
 
-    async def puts(self, seconds: float, *, at_once: int = AT_ONCE) -> Slice:
-        """PUTs of 4 MiB, several at once."""
+    async def puts(self, seconds: float, *, at_once: int = AT_ONCE, keep_bytes: int = 0) -> Slice:
+        """PUTs of 4 MiB, several at once. With ``keep_bytes``, the oldest objects are deleted."""
 
         async def one(lane: int) -> int:
             await self._put(self._bodies[lane % AT_ONCE])
+            while 0 < keep_bytes <= (self._number - self._deleted - DELETED_AT_ONCE) * PUT_BYTES:
+                self._deleted += DELETED_AT_ONCE
+                keys = [f"{self._prefix}/{self._deleted - n}" for n in range(DELETED_AT_ONCE)]
+                await obstore.delete_async(self._store, keys)
             return PUT_BYTES
 
         return await repeated(one, at_once, seconds)

@@ -12,6 +12,7 @@ from woodpecker.bench.figures import change
 from woodpecker.errors import InvalidRequest
 
 FORMAT = 1
+FAILED = "failed: "  # A note that begins like this makes the exit code 1.
 _PLAIN = {
     "pairs", "creates", "gets", "lists", "peak_rss_mb", "open_fds", "late", "missed", "tasks",
     "node_fds", "node_syncs", "errors", "slowed", "sick_members", "reopened_logs",
@@ -46,6 +47,11 @@ class Report:
     format: int = FORMAT
     build: str = ""  # of the interpreter, see host.machine; "": an older report
     loop: str = ""  # "asyncio" or "uvloop"
+
+
+def has_failed(report: Report) -> bool:
+    """Return whether any row notes a failure."""
+    return any(row.note.startswith(FAILED) for row in report.rows)
 
 
 def to_json(report: Report) -> str:

@@ -29,6 +29,8 @@ CASES = {
     "wide": "--rate 0 --seconds 300 --partitions 1000",
     "quorum": "--rate 0 --seconds 300 --quorum",
     "tls": "--rate 0 --seconds 300 --tls",
+    "commits": "--load commits --memory-mb 2000",
+    "transactions": "--load transactions --memory-mb 2000",
     "limited": "--keep 1000000000 --seconds 1800",
     "outage": "--quorum --rate 20 --seconds 300 --outage 60 60",
     "light": "--rate 0.1 --size 1000 --seconds 360 --memory-mb 100",
@@ -39,7 +41,7 @@ def main():
     parser = argparse.ArgumentParser(
         prog="python -m tests.costs.lasting",
         description=__doc__,
-        epilog="\n".join(f"{name:8} {flags}" for name, flags in CASES.items()),
+        epilog="\n".join(f"{name:12} {flags}" for name, flags in CASES.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 from tests.kafka.conftest import pip_installed
@@ -28,20 +29,37 @@ async def absent(_place):
     yield
 
 
+@asynccontextmanager
+async def broken(_place):
+    raise OSError("it has crashed")
+    yield
+
+
 @pytest.mark.slow
-def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch):
-    monkeypatch.setattr(overview, "PEERS", {"Absent": absent, "SQLite": sqlite.started})
-    monkeypatch.setattr(overview, "STORES", {"Disk": overview.STORES[overview.DISK], "Far": absent})
+@pytest.mark.parametrize(
+    ("last", "reason", "exit_code"),
+    [(absent, "it is elsewhere", 0), (broken, "failed: OSError('it has crashed')", 1)],
+)
+def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch, last, reason, exit_code):
+    starts = {
+        "disk": overview.PARTS["disk"][1],
+        "Absent": absent,
+        "SQLite": partial(overview._peer, sqlite.started),
+        "plain": overview.PARTS["plain-disk"][1],
+        "Far": last,
+    }
+    monkeypatch.setattr(overview, "PARTS", {name: ("Disk", one) for name, one in starts.items()})
     monkeypatch.setattr(overview, "BATCH_ENTRIES", 4)
     # Other tests may have gigabytes in the page cache.
     monkeypatch.setattr("os.sync", lambda: None)
     done = CliRunner().invoke(app, ["bench", "overview", "--store", str(tmp_path), *TINY])
-    assert done.exit_code == 0, done.output
+    assert done.exit_code == exit_code, done.output
+    assert "These are bursts of 0.05 s" in done.stdout
     systems = ("Woodpecker, mode `file`", "SQLite", "Plain writes and syncs")
     assert ROW.findall(done.stdout) == [("Disk", system) for system in systems]
     assert "|\n|---|---|---|---|\n| Disk |" in done.stdout
     assert done.stdout.endswith(
-        "|\n\nAbsent was not measured: it is elsewhere\n\nFar was not measured: it is elsewhere\n"
+        f"|\n\nAbsent was not measured: it is elsewhere\n\nFar was not measured: {reason}\n"
     )
     assert list(tmp_path.iterdir()) == []
 

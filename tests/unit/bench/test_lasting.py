@@ -2,7 +2,13 @@
 
 import pytest
 
-from woodpecker.bench.lasting.samples import Sample, failures, last_third_figures, merging_failures
+from woodpecker.bench.lasting.samples import (
+    Sample,
+    failures,
+    last_third_figures,
+    merging_failures,
+    size_failures,
+)
 
 
 def a_run(mb_s=lambda _: 60, debt_mb=lambda _: 100, errors=0):
@@ -60,3 +66,27 @@ def test_the_figures_cover_the_last_third_and_only_what_the_server_reports():
     assert (figures["p99_ms"], figures["cpu_s_per_gb"]) == pytest.approx((200, 10))
     assert "merge_debt_mb" in figures
     assert "slowed" not in figures
+
+
+def test_a_run_fails_if_its_consumer_falls_behind():
+    samples = [
+        Sample(at_s=s, counts={"acknowledged": s * 60e6, "followed": s * 40e6, "errors": 0})
+        for s in range(181)
+    ]
+    assert failures(samples, 60) == ["the consumer received only 40.0 MB/s"]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "stored_mb", "expected"),
+    [
+        (1800, lambda s: 1000 + s % 90 * 60, []),
+        (1800, lambda s: s, ["the store still grew, from 900 to 1,500 MB"]),
+        (180, lambda s: s, []),
+    ],
+)
+def test_a_limited_store_must_level_off_in_a_long_run(seconds, stored_mb, expected):
+    samples = [
+        Sample(at_s=s, counts={"acknowledged": s * 60e6, "stored": stored_mb(s) * 1e6, "memory": 1})
+        for s in range(seconds + 1)
+    ]
+    assert size_failures(samples, 10**9) == expected

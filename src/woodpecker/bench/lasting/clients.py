@@ -8,19 +8,23 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Literal
 
 from woodpecker.app.streaming import connect
+from woodpecker.bench.group_client import PARTITIONS, GroupClient, patiently
 from woodpecker.bench.lasting.plan import STAMP, Load
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers.base import client_library
 from woodpecker.errors import Overloaded
-from woodpecker.host.machine import now
+from woodpecker.host.machine import now, raise_open_files_limit
+from woodpecker.kafka.client import KafkaClient
 from woodpecker.streaming.client.write.producer import Producer
 
 REPORT_S = 0.1
@@ -203,13 +207,51 @@ async def _consume_natively(client: _Client) -> None:
         client.end()
 
 
+async def _repeat_requests(client: _Client) -> None:
+    """Commit offsets or transactions on each connection, one after another. An error ends it."""
+    job, load, progress = client.job, client.job.load, client.progress
+    host, _, port = job.address.rpartition(":")
+    value, offsets = os.urandom(load.size_bytes), min(PARTITIONS, load.partitions)
+
+    async def prepare(one: GroupClient) -> None:
+        await patiently(partial(one.commit, partitions=offsets))
+        if load.unit == "transactions":
+            await patiently(one.register)
+
+    async def repeat(number: int, one: GroupClient) -> None:
+        while True:
+            begun = now()
+            if load.unit == "transactions":
+                await one.transact(number % load.partitions, value)
+            else:
+                await one.commit(partitions=offsets)
+            progress.records += 1
+            progress.latencies.append(now() - begun)
+            client.report()
+
+    async with AsyncExitStack() as stack:
+        connected = []
+        for number in range(load.connections):
+            broker = await stack.enter_async_context(KafkaClient(host, int(port)))
+            connected.append(GroupClient(broker, job.topic, f"app-{number}"))
+            # Waiting for an answer also keeps the server's queue of new connections short.
+            await patiently(connected[-1].find_coordinators)
+        await asyncio.gather(*map(prepare, connected))
+        # With thousands of requests in flight, frequent collections would make this the bottleneck.
+        gc.set_threshold(100_000)
+        await asyncio.gather(*(repeat(number, one) for number, one in enumerate(connected)))
+
+
 def main(job: Job) -> None:
     """Do the job."""
     gc.freeze()
     client, produces = _Client(job), job.role == "produce"
     if job.role == "read":
         client.wait_for_start()
-    if job.client == "kafka":
+    if job.load.connections:
+        raise_open_files_limit()
+        asyncio.run(_repeat_requests(client))
+    elif job.client == "kafka":
         (_produce_with_kafka if produces else _consume_with_kafka)(client)
     else:
         asyncio.run((_produce_natively if produces else _consume_natively)(client))

@@ -16,17 +16,24 @@ STAMP = struct.Struct("<d")  # Each record begins with the time at which it was 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """Keyed records for one topic. With ``mb_s`` 0, they are sent as fast as possible."""
+    """Keyed records for one topic. With ``mb_s`` 0, they are sent as fast as possible.
 
-    mb_s: float
+    If ``unit`` is ``commits`` or ``transactions``, each of ``connections`` repeats one of those.
+    """
+
+    mb_s: float = 0
     partitions: int
     size_bytes: int
-    linger_ms: int  # of a Kafka producer
+    linger_ms: int = 0  # of a Kafka producer
+    unit: str = "messages"
+    connections: int = 0
 
 
 LOADS = {
     "keyed": Load(mb_s=60, partitions=32, size_bytes=8000, linger_ms=20),
     "bulk": Load(mb_s=100, partitions=8, size_bytes=16_000, linger_ms=100),
+    "commits": Load(partitions=32, size_bytes=200, unit="commits", connections=1000),
+    "transactions": Load(partitions=32, size_bytes=200, unit="transactions", connections=1000),
 }
 QUIET = Load(mb_s=0.001, partitions=1, size_bytes=100, linger_ms=5)
 
@@ -61,6 +68,14 @@ class LastingPlan:
             raise InvalidRequest("--rate, --seconds and --read-seconds must be finite numbers")
         if self.has_peer and self.client != "kafka":
             raise InvalidRequest("Kafka serves no native clients: leave out --peer or --client")
+        if self.load.unit == "messages":
+            if self.load.connections:
+                raise InvalidRequest("--connections needs --load commits or --load transactions")
+        elif self.load.mb_s or self.is_quorum or self.client != "kafka":
+            raise InvalidRequest(
+                f"--load {self.load.unit} floods one server with Kafka's requests: "
+                "leave out --rate, --quorum and --client"
+            )
         for checkout in self.checkouts:
             if not (checkout / "src/woodpecker").is_dir():
                 raise InvalidRequest(f"--checkout {checkout}: name a folder with src/woodpecker")

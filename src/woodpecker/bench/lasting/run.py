@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import asdict, replace
+from pathlib import Path
+from tempfile import gettempdir
 
 from woodpecker.bench import report
 from woodpecker.bench.append import Say
+from woodpecker.bench.free_space import within_free_space
 from woodpecker.bench.lasting import samples as judged
 from woodpecker.bench.lasting.clients import Job, Progress
 from woodpecker.bench.lasting.plan import QUIET, LastingPlan
@@ -18,14 +21,14 @@ from woodpecker.bench.lasting.samples import Sample
 from woodpecker.bench.lasting.servers import Server, apache_kafka, woodpecker
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import running
-from woodpecker.bench.report import Report, Row
+from woodpecker.bench.report import FAILED, Report, Row
 from woodpecker.bench.target import Target
-from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.machine import cpu_seconds_of, now
 
-LEAST_ROWS, MOST_ROWS, ROW_S = 6, 18, 10
+LEAST_ROWS, MOST_ROWS, ROW_S = 6, 180, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
-FAILED = "failed: "
+UNITS = ("messages_s", "commits_s", "transactions_s")
 COLUMNS = (
     "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "unsettled",
     "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
@@ -33,7 +36,10 @@ COLUMNS = (
 
 
 async def run(target: Target, say: Say, *, plan: LastingPlan) -> list[Row]:
-    """Return each server's figures over time, its summaries and its reads."""
+    """Return each server's figures over time, its summaries and its reads.
+
+    If a server or a client fails, the rows until then are kept, and a last one has the error.
+    """
     if target.storage is not None:
         raise InvalidRequest(
             "bench lasting needs a directory or a bucket that holds its own metadata"
@@ -42,32 +48,44 @@ async def run(target: Target, say: Say, *, plan: LastingPlan) -> list[Row]:
     servers = servers or [("Woodpecker", woodpecker(target, plan, None))]
     if plan.has_peer:
         servers.append(("Kafka", apache_kafka(target, plan)))
-    rows = []
+    rows = list[Row]()
+
+    async def record(name: str, server: Server) -> None:
+        async with aclosing(_measure(server, plan)) as measured:
+            async for row in measured:
+                rows.append(replace(row, name=f"{name}, {row.name}"))
+                say("\n".join(_lines_after(rows[-2:-1], rows[-1])))
+
+    # Beside a bucket, Kafka and the members' journals use the temporary directory.
+    disk = target.directory or Path(gettempdir())
     for name, started in servers:
         say(f"starting {name}")
-        async with started as server:
-            found = await _measure(server, plan, say)
-        rows += [replace(row, name=f"{name}, {row.name}") for row in found]
+        try:
+            async with started as server:
+                await within_free_space(disk, record(name, server))
+        except (WoodpeckerError, OSError) as error:
+            if not rows:
+                raise
+            rows.append(Row(name=f"{name}, stopped", figures={}, note=f"{FAILED}{error}"))
+            say(rows[-1].note)
     return rows
-
-
-def has_failed(found: Report) -> bool:
-    """Return whether a server other than Kafka did not keep its speed."""
-    return any(row.note.startswith(FAILED) for row in found.rows)
 
 
 def lines(found: Report) -> list[str]:
     """Return the report as text, with the figures over time as a table."""
     # The servers choose their own event loop, and that of this process does not matter.
-    text, is_in_table = report.heading(replace(found, loop="")), False
-    for row in found.rows:
-        if "second" not in row.figures:
-            text += report.row_lines(row)
-        else:
-            text += [] if is_in_table else ["", "  ".join(COLUMNS)]
-            text.append("  ".join(_cell(name, row.figures).rjust(len(name)) for name in COLUMNS))
-        is_in_table = "second" in row.figures
+    text = report.heading(replace(found, loop=""))
+    for number, row in enumerate(found.rows):
+        text += _lines_after(found.rows[:number], row)
     return text
+
+
+def _lines_after(earlier: Sequence[Row], row: Row) -> list[str]:
+    if "second" not in row.figures:
+        return report.row_lines(row)
+    columns = [*COLUMNS, *(name for name in UNITS if name in row.figures)]
+    head = [] if earlier and "second" in earlier[-1].figures else ["", "  ".join(columns)]
+    return [*head, "  ".join(_cell(name, row.figures).rjust(len(name)) for name in columns)]
 
 
 def _cell(name: str, figures: Mapping[str, float]) -> str:
@@ -128,7 +146,7 @@ async def _client(job: Job) -> AsyncIterator[_Client]:
             client.listening.cancel()
 
 
-async def _measure(server: Server, plan: LastingPlan, say: Say) -> list[Row]:
+async def _measure(server: Server, plan: LastingPlan) -> AsyncGenerator[Row]:
     limit, jobs = {}, []
     if plan.keep_bytes is not None:
         limit["retention.bytes"] = str(plan.keep_bytes // plan.load.partitions)
@@ -140,11 +158,12 @@ async def _measure(server: Server, plan: LastingPlan, say: Say) -> list[Row]:
         )
     quiet, busy = jobs
     async with AsyncExitStack() as stack:
-        followers = [replace(job, role="follow") for job in jobs]
+        followers = [replace(job, role="follow") for job in jobs if not job.load.connections]
         clients = [await stack.enter_async_context(_client(job)) for job in (*followers, *jobs)]
         for producer in clients[len(followers) :]:
             await producer.has_begun.wait()
-        rows = await _Watch(server, clients).run(plan, say)
+        async for row in _Watch(server, clients).run(plan):
+            yield row
     if plan.read_s:
         one = replace(busy, load=replace(busy.load, partitions=1))
         for name, job in {
@@ -152,10 +171,8 @@ async def _measure(server: Server, plan: LastingPlan, say: Say) -> list[Row]:
             "one partition": one,
             "all partitions": busy,
         }.items():
-            say(f"reading {name}")
             read = replace(job, role="read", seconds=plan.read_s)
-            rows.append(await _read(f"reading {name}", server, read))
-    return rows
+            yield await _read(f"reading {name}", server, read)
 
 
 class _Watch:
@@ -167,11 +184,11 @@ class _Watch:
         self._stored_bytes = 0
         self._begun = now()
 
-    async def run(self, plan: LastingPlan, say: Say) -> list[Row]:
+    async def run(self, plan: LastingPlan) -> AsyncIterator[Row]:
         # Each third has whole rows.
         count = min(MOST_ROWS, max(LEAST_ROWS, int(plan.seconds / ROW_S) // 3 * 3))
         steps = max(1, round(plan.seconds / count / SAMPLE_S))
-        samples, rows = [await self._sample()], []
+        samples = [await self._sample()]
         sizing = asyncio.create_task(self._follow_size(min(ROW_S, plan.seconds / count)))
         try:
             for number in range(1, count * steps + 1):
@@ -180,22 +197,20 @@ class _Watch:
                 samples.append(await self._sample())
                 if number % steps == 0:
                     figures = {"second": second, **judged.span_figures(samples[-steps - 1 :])}
-                    rows.append(Row(name=f"until {second:.1f} s", figures=figures))
-                    say(", ".join(f"{name} {_cell(name, figures)}" for name in COLUMNS[:6]))
+                    yield Row(name=f"until {second:.1f} s", figures=figures)
         finally:
             sizing.cancel()
         reasons = judged.failures(samples, plan.load.mb_s)
         if plan.slice_bytes is not None and self._server.http:
             reasons += judged.merging_failures(samples)
+        if plan.keep_bytes is not None:
+            reasons += judged.size_failures(samples, plan.keep_bytes)
         verdict = "; ".join(reasons)
         if verdict and self._server.http:
             verdict = FAILED + verdict
         errors = "; ".join(filter(None, (one.progress.last_error for one in self._clients)))
-        return [
-            *rows,
-            Row(name="whole run", figures=judged.whole_run_figures(samples), note=errors),
-            Row(name="last third", figures=judged.last_third_figures(samples), note=verdict),
-        ]
+        yield Row(name="whole run", figures=judged.whole_run_figures(samples), note=errors)
+        yield Row(name="last third", figures=judged.last_third_figures(samples), note=verdict)
 
     async def _follow_size(self, every_s: float) -> None:
         """Measure the store beside the samples, so that they go on while a bucket is away."""
@@ -208,10 +223,13 @@ class _Watch:
         counts = await asyncio.to_thread(self._server.counts)
         for client in self._clients:
             client.check()
-        quiet_follower, follower, _, producer = self._clients
+        quiet_follower, timed, *_, producer = self._clients
+        if producer.job.load.connections:
+            timed = producer
+        else:
+            counts |= {"acknowledged": producer.done_bytes, "followed": timed.done_bytes}
         counts |= {
-            "acknowledged": producer.done_bytes,
-            "followed": follower.done_bytes,
+            producer.job.load.unit: producer.progress.records,
             "errors": sum(one.progress.errors for one in self._clients),
             "client_cpu": sum(cpu_seconds_of(one.process.pid) for one in self._clients),
             "stored": self._stored_bytes,
@@ -219,7 +237,7 @@ class _Watch:
         return Sample(
             at_s=now() - self._begun,
             counts=counts,
-            latencies=follower.take_latencies(),
+            latencies=timed.take_latencies(),
             quiet_latencies=quiet_follower.take_latencies(),
         )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import mean
 
 from woodpecker.bench.figures import latency_figures
 
@@ -14,10 +15,15 @@ MOST_GROWTH_SHARE = 0.05  # of the acknowledged rate
 HARMLESS_DEBT_MB = 32
 # From the middle third to the last. What grows steadily from the start gains at least a half.
 MOST_MERGING_GROWTH = 1.25
+# The store and the caches have levelled off this long after a topic has reached its size limit.
+LEVEL_AFTER_S, MOST_SIZE_GROWTH = 300, 1.25
 
 # Each figure with its count and its unit. A server that lacks a count has no such figure.
 RATES = {
     "mb_s": ("acknowledged", 1e6),
+    "messages_s": ("messages", 1),
+    "commits_s": ("commits", 1),
+    "transactions_s": ("transactions", 1),
     "followed_mb_s": ("followed", 1e6),
     "cores": ("cpu", 1),
     "client_cores": ("client_cpu", 1),
@@ -25,6 +31,8 @@ RATES = {
     "written_mb_s": ("written", 1e6),
     "fetched_mb_s": ("fetched", 1e6),
     "requests_s": ("requests", 1),
+    "writes_and_lists_s": ("writes", 1),
+    "reads_s": ("reads", 1),
 }
 PEAKS = {
     "debt_mb": ("debt", 1e6),
@@ -38,6 +46,9 @@ COSTS = {
     "cpu_s_per_gb": ("cpu", 1e9),
     "faults_per_mb": ("faults", 1e6),
     "fetched_per_byte": ("fetched", 1),
+    "writes_and_lists_per_tb": ("writes", 1e12),
+    "reads_per_tb": ("reads", 1e12),
+    "streamed_uploads_per_tb": ("uploads", 1e12),
 }
 
 
@@ -71,7 +82,7 @@ def cost_figures(
 ) -> dict[str, float]:
     """Return what the server has used between two counts, in proportion to ``moved_bytes``."""
     return {
-        name: (after[of] - before[of]) / moved_bytes * unit
+        name: (after[of] - before.get(of, 0)) / moved_bytes * unit
         for name, (of, unit) in COSTS.items()
         if of in after and moved_bytes
     }
@@ -82,7 +93,8 @@ def last_third_figures(samples: Sequence[Sample]) -> dict[str, float]:
     last = _third(samples, 2)
     before, after = last[0].counts, last[-1].counts
     found = span_figures(last)
-    found |= cost_figures(before, after, after["acknowledged"] - before["acknowledged"])
+    if "acknowledged" in after:
+        found |= cost_figures(before, after, after["acknowledged"] - before["acknowledged"])
     # These rise and fall with every round, so growth is measured from one third's peak to the next.
     for name in ("debt", "memory", "stored"):
         if name in after:
@@ -94,7 +106,7 @@ def last_third_figures(samples: Sequence[Sample]) -> dict[str, float]:
 def whole_run_figures(samples: Sequence[Sample]) -> dict[str, float]:
     """Return the rate and the latencies of the whole run, and what went wrong in it."""
     first, last = samples[0].counts, samples[-1].counts
-    shown = ("mb_s", "p99_ms", "quiet_p99_ms")
+    shown = ("mb_s", "messages_s", "commits_s", "transactions_s", "p99_ms", "quiet_p99_ms")
     found = {name: value for name, value in span_figures(samples).items() if name in shown}
     found["errors"] = last["errors"]
     if "terms" in last:
@@ -107,21 +119,40 @@ def whole_run_figures(samples: Sequence[Sample]) -> dict[str, float]:
 def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:
     """Return the reasons why the server did not keep its speed."""
     figures, last = last_third_figures(samples), _third(samples, 2)
-    found, mb_s = [], figures["mb_s"]
-    if not mb_s:
+    name = next(name for name in ("mb_s", "commits_s", "transactions_s") if name in figures)
+    found, rate = [], figures[name]
+    if not rate:
         found.append("nothing was acknowledged in the last third")
-    elif mb_s < LEAST_RATE_SHARE * offered_mb_s:
-        found.append(f"the rate was {mb_s:.1f} instead of {offered_mb_s:g} MB/s")
+    elif rate < LEAST_RATE_SHARE * offered_mb_s:
+        found.append(f"the rate was {rate:.1f} instead of {offered_mb_s:g} MB/s")
     elif not offered_mb_s:
+        (count, unit), text = RATES[name], "MB/s" if name == "mb_s" else "a second"
         halves = last[: len(last) // 2 + 1], last[len(last) // 2 :]
-        earlier, later = (_rate(half, "acknowledged") / 1e6 for half in halves)
+        earlier, later = (_rate(half, count) / unit for half in halves)
         if later < LEAST_SETTLED_SHARE * earlier:
-            found.append(f"the rate still dropped, from {earlier:.1f} to {later:.1f} MB/s")
-    growth = figures.get("debt_growth_mb_s", 0)
-    if growth > MOST_GROWTH_SHARE * mb_s and figures["debt_mb"] > HARMLESS_DEBT_MB:
+            found.append(f"the rate still dropped, from {earlier:.1f} to {later:.1f} {text}")
+    elif (followed := figures.get("followed_mb_s", rate)) < LEAST_RATE_SHARE * offered_mb_s:
+        found.append(f"the consumer received only {followed:.1f} MB/s")
+    # Commits and transactions have no rate in bytes to compare the debt with.
+    growth = figures.get("debt_growth_mb_s", 0) if name == "mb_s" else 0
+    if growth > MOST_GROWTH_SHARE * rate and figures["debt_mb"] > HARMLESS_DEBT_MB:
         found.append(f"the debt still grew by {growth:.1f} MB/s")
     if errors := samples[-1].counts["errors"]:
         found.append(f"the clients had {errors:,.0f} errors")
+    return found
+
+
+def size_failures(samples: Sequence[Sample], keep_bytes: int) -> list[str]:
+    """Return what still grew despite the topic's size limit, if the run was long enough to tell."""
+    middle, last = _third(samples, 1), _third(samples, 2)
+    early = [one for one in samples if one.at_s <= middle[0].at_s - LEVEL_AFTER_S]
+    if not early or _peak(early, "acknowledged") < keep_bytes:
+        return []
+    found = []
+    for name, text in {"stored": "the store", "memory": "the memory"}.items():
+        before, after = (mean(one.counts[name] for one in some) / 1e6 for some in (middle, last))
+        if after > MOST_SIZE_GROWTH * before:
+            found.append(f"{text} still grew, from {before:,.0f} to {after:,.0f} MB")
     return found
 
 

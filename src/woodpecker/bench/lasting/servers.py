@@ -4,22 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from woodpecker.bench.lasting.plan import LastingPlan
-from woodpecker.bench.peers.kafka_server import kafka_server
+from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import HOST, free_port, running, serving
+from woodpecker.bench.processes import HOST, TRY_S, free_port, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import WOODPECKER, as_arguments
 from woodpecker.host.direct_http import open_directly
-from woodpecker.host.machine import cpu_seconds_of, disk_bytes_of, family_of, page_faults_of, rss_mb
+from woodpecker.host.machine import (
+    cpu_seconds_of,
+    disk_bytes_of,
+    family_of,
+    now,
+    page_faults_of,
+    rss_mb,
+)
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 
@@ -41,6 +50,13 @@ METRICS = {
     "epochs": "stream_epoch ",
     "terms": 'stream_term_changes_total{reason="opened"',
 }
+# A bucket bills writes and listings at one price, reads at another, and deletions not at all.
+# The server counts an upload in parts as one write, so streamed uploads are also shown apart.
+BILLED = {
+    "writes": ("create", "replace", "write_stream", "list"),
+    "reads": ("get", "head"),
+    "uploads": ("write_stream",),
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,10 +71,16 @@ class Server:
     def counts(self) -> dict[str, float]:
         """Return the sums over all processes. This blocks. Raises: Unavailable."""
         found = defaultdict[str, float](float)
+        starts: dict[str, tuple[str, ...]] = {
+            name: (f"woodpecker_{start}",) for name, start in METRICS.items()
+        }
+        if self.store.directory is None:
+            for name, ops in BILLED.items():
+                starts[name] = tuple(f'woodpecker_store_requests_total{{op="{op}"' for op in ops)
         for address in self.http:
             for line in _metrics(address):
-                for name, start in METRICS.items():
-                    if line.startswith(f"woodpecker_{start}"):
+                for name, start in starts.items():
+                    if line.startswith(start):
                         found[name] += float(line.rpartition(" ")[2])
         pids = [one for pid in self.pids for one in family_of(pid)]
         if self.store.directory is not None:
@@ -117,9 +139,7 @@ async def apache_kafka(target: Target, plan: LastingPlan) -> AsyncIterator[Serve
     """Run a Kafka of one node, in the temporary directory if ``target`` is a bucket."""
     settings = ""
     if plan.keep_bytes is not None:
-        # Kafka deletes only whole segments, which have 1 GiB by default.
-        segment_bytes = min(1 << 30, max(1 << 20, plan.keep_bytes // plan.load.partitions))
-        settings = f"log.segment.bytes={segment_bytes}\n"
+        settings = retention_settings(plan.keep_bytes // plan.load.partitions)
     with TemporaryDirectory(dir=target.directory) as name:
         folder = Path(name)
         async with kafka_server(folder, cache_directory(), settings=settings) as (address, pid):
@@ -128,11 +148,18 @@ async def apache_kafka(target: Target, plan: LastingPlan) -> AsyncIterator[Serve
 
 
 def _metrics(address: str) -> list[str]:
-    try:
-        with open_directly(f"http://{address}/metrics", timeout_s=ASK_TIMEOUT_S) as response:
-            return [line.decode() for line in response]
-    except OSError as error:
-        raise Unavailable(f"the server at {address} does not tell its metrics: {error}") from error
+    until = now() + ASK_TIMEOUT_S
+    while True:
+        try:
+            with open_directly(f"http://{address}/metrics", timeout_s=ASK_TIMEOUT_S) as response:
+                return [line.decode() for line in response]
+        except OSError as error:
+            is_busy = getattr(error, "code", None) == HTTPStatus.SERVICE_UNAVAILABLE
+            if not is_busy or now() > until:
+                raise Unavailable(
+                    f"the server at {address} does not tell its metrics: {error}"
+                ) from error
+        time.sleep(TRY_S)
 
 
 def _occupied_bytes(directory: Path) -> int:

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
 from woodpecker.bench.peers.base import NotHere, Peer, PeerLog, PeerPlace, client_library
-from woodpecker.bench.peers.kafka_server import VERSION, kafka_server
+from woodpecker.bench.peers.kafka_server import VERSION, kafka_server, retention_settings
 
 POLL_S = 0.1
 TIMEOUT_S = 30
@@ -64,6 +64,8 @@ def _counting(
             loop.call_soon_threadsafe(finish)
 
     def finish() -> None:
+        if whole.cancelled():
+            return
         if errors:
             whole.set_exception(OSError(f"Kafka: {errors[0]}"))
         else:
@@ -73,20 +75,22 @@ def _counting(
 
 
 @asynccontextmanager
-async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
-    """See ``Starter``."""
+async def started(place: PeerPlace, *, keep_bytes: int = 0) -> AsyncIterator[Sequence[Peer]]:
+    """See ``Starter``. ``keep_bytes`` limits the size of each topic."""
+    limit = {"retention.bytes": str(keep_bytes)} if keep_bytes else {}
     library = client_library("confluent_kafka", "confluent-kafka")
     async with AsyncExitStack() as stack:
         if place.kafka is not None:
             address, pids, what = place.kafka, list[int](), f"broker at {place.kafka}"
         else:
-            server = kafka_server(place.directory, place.cache)
+            retention = retention_settings(keep_bytes) if keep_bytes else ""
+            server = kafka_server(place.directory, place.cache, settings=retention)
             address, pid = await stack.enter_async_context(server)
             pids, what = [pid], f"Kafka {VERSION}, 1 node (KRaft)"
         single, bulk = (stack.enter_context(_Polled(library, address, ms)) for ms in (0, BULK_MS))
         peers = []
         for name, (config, text) in SETTINGS.items():
-            topic = await asyncio.to_thread(make_topic, address, config)
+            topic = await asyncio.to_thread(make_topic, address, config | limit)
             settings = f"{what}, 1 partition, acks=all, linger.ms 0 (batches: {BULK_MS}); {text}"
             peers.append(
                 Peer(name=name, settings=settings, log=_Topic(single, bulk, topic), pids=pids)

@@ -53,6 +53,19 @@ transaction.state.log.min.isr=1
 """
 
 
+def retention_settings(partition_bytes: int) -> str:
+    """Return the properties with which Kafka soon frees what a partition has beyond that size.
+
+    By default, it checks every five minutes, waits another, and deletes segments of 1 GiB.
+    """
+    return (
+        f"log.segment.bytes={min(1 << 30, max(1 << 20, partition_bytes))}\n"
+        "log.initial.task.delay.ms=1000\n"
+        "log.retention.check.interval.ms=5000\n"
+        "log.segment.delete.delay.ms=1000\n"
+    )
+
+
 @asynccontextmanager
 async def kafka_server(
     directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()

@@ -42,11 +42,16 @@ class _Topic:
     def _answered(
         self, loop: asyncio.AbstractEventLoop, answer: asyncio.Future[object]
     ) -> Callable[[object, object], None]:
-        def called(result: object, message_id: object) -> None:
+        def settle(result: object, message_id: object) -> None:
+            if answer.cancelled():
+                return
             if result == self._ok:
-                loop.call_soon_threadsafe(answer.set_result, message_id)
+                answer.set_result(message_id)
             else:
-                loop.call_soon_threadsafe(answer.set_exception, OSError(f"Pulsar: {result}"))
+                answer.set_exception(OSError(f"Pulsar: {result}"))
+
+        def called(result: object, message_id: object) -> None:
+            loop.call_soon_threadsafe(settle, result, message_id)
 
         return called
 

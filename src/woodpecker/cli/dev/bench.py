@@ -15,9 +15,11 @@ import typer
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.dev.bench_run import (
     Run,
+    draw,
     measure,
     measuring,
     metadata_for,
+    print_progress,
     read_file,
     say,
     write_file,
@@ -127,8 +129,9 @@ GuardStore = Annotated[
 LastingLoad = Annotated[
     str,
     typer.Option(
-        metavar="keyed|bulk",
-        help="keyed is 60 MB/s of 8 kB on 32 partitions, and bulk is 100 MB/s of 16 kB on 8.",
+        metavar="NAME",
+        help="keyed is 60 MB/s of 8 kB on 32 partitions, and bulk is 100 MB/s of 16 kB on 8. "
+        "commits and transactions repeat those Kafka requests as fast as possible.",
     ),
 ]
 ByteRate = Annotated[
@@ -142,7 +145,16 @@ TopicLimit = Annotated[
     int | None, typer.Option(min=1 << 20, metavar="BYTES", help="Limit the topic to this size.")
 ]
 ReadSeconds = Annotated[
-    float, typer.Option(min=0, help="The time limit of each read afterwards. 0 reads nothing.")
+    float,
+    typer.Option(min=0, help="The time limit of each read after keyed or bulk. 0 reads nothing."),
+]
+Connections = Annotated[
+    int | None,
+    typer.Option(min=1, help="The clients that send commits or transactions. [default: 1000]"),
+]
+SliceBytes = Annotated[
+    int | None,
+    typer.Option(min=1, help="Join slices up to this size, and fail unless merging keeps up."),
 ]
 Checkouts = Annotated[
     list[Path] | None,
@@ -343,18 +355,28 @@ def many_logs(
 
 @app.command("overview")
 @measuring
-def overview(run: Run, pairs: Rounds = None, seconds: Seconds = None, quick: Quick = False) -> None:
+def overview(
+    run: Run,
+    pairs: Rounds = None,
+    seconds: Seconds = None,
+    only: Parts = None,
+    quick: Quick = False,
+) -> None:
     """Measure one log on a disk, on MinIO and on a distant bucket, beside Kafka and Pulsar.
 
     It starts all servers itself, and prints a Markdown table that includes each store's own limit.
-    This needs java, mvn and minio, and up to 30 GB of free space.
+    With --seconds 60, the rates are lasting ones instead of bursts, and it takes 13 minutes.
+    This needs java, mvn and minio, and up to 40 GB of free space.
     """
     from woodpecker.bench import overview as bench
     from woodpecker.bench.pairs import Plan
+    from woodpecker.bench.report import has_failed
 
-    plan = Plan(pairs=pairs or (1 if quick else 5), seconds=seconds or (0.3 if quick else 1.5))
-    work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 12.0)
-    measure(run, work, bench.lines)
+    seconds = seconds or (0.3 if quick else 1.5)
+    plan = Plan(pairs=pairs or (1 if quick or seconds >= bench.LASTING_S else 5), seconds=seconds)
+    work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 12.0, only=only or ())
+    if has_failed(measure(run, lambda target, _: work(target, print_progress), bench.lines)):
+        raise typer.Exit(1)
 
 
 @app.command("peers")
@@ -513,10 +535,8 @@ def lasting(
     peer: Annotated[bool, typer.Option("--peer", help="Also measure Apache Kafka.")] = False,
     checkout: Checkouts = None,
     up_flag: UpFlags = None,
-    slice_bytes: Annotated[
-        int | None,
-        typer.Option(min=1, help="Join slices up to this size, and fail unless merging keeps up."),
-    ] = None,
+    slice_bytes: SliceBytes = None,
+    connections: Connections = None,
 ) -> None:
     """Measure whether a server keeps its speed under a load that lasts for minutes.
 
@@ -526,30 +546,48 @@ def lasting(
     """
     from woodpecker.bench.lasting import run as bench
     from woodpecker.bench.lasting.plan import LOADS, LastingPlan
+    from woodpecker.bench.report import has_failed
 
     if (usual := LOADS.get(load)) is None:
         raise InvalidRequest(f"--load {load!r}: choose one of {', '.join(LOADS)}")
-    if run.nodes is not None or run.plot is not None:
-        raise InvalidRequest("bench lasting takes no --plot, and --quorum instead of --nodes")
+    if run.nodes is not None:
+        raise InvalidRequest("bench lasting takes --quorum instead of --nodes")
+    if size and load == "commits":
+        raise InvalidRequest("--load commits sends no records: leave out --size")
     plan = LastingPlan(
         load=replace(
             usual,
             mb_s=usual.mb_s if rate is None else rate,
             size_bytes=size or usual.size_bytes,
             partitions=partitions or usual.partitions,
+            connections=connections or usual.connections,
         ),
         seconds=seconds,
         client=client,
         keep_bytes=keep,
         slice_bytes=slice_bytes,
-        read_s=read_seconds,
+        read_s=0 if usual.connections else read_seconds,
         is_quorum=quorum,
         has_peer=peer,
         checkouts=checkout or (),
         up_flags=up_flag or (),
     )
-    if bench.has_failed(measure(run, partial(bench.run, plan=plan), bench.lines)):
+    found = measure(
+        run, lambda target, _: bench.run(target, print_progress, plan=plan), bench.lines
+    )
+    if has_failed(found):
         raise typer.Exit(1)
+
+
+@app.command("plot")
+def plot(
+    results: Annotated[Path, typer.Argument(help="A file that --json has written.")],
+    image: Annotated[Path, typer.Argument(help="The SVG file to write.")],
+) -> None:
+    """Draw the plot of an earlier run."""
+    from woodpecker.bench.report import from_json
+
+    draw(from_json(read_file(results), where=str(results)), image)
 
 
 @app.command("console")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
@@ -85,7 +86,11 @@ class Run:
     ] = None
     plot: Annotated[
         Path | None,
-        typer.Option("--plot", metavar="FILE.svg", help="Plot latency against load."),
+        typer.Option(
+            "--plot",
+            metavar="FILE.svg",
+            help="Plot latency against load, or a lasting load over time.",
+        ),
     ] = None
     put_price: PutPrice = PRICES.puts
     get_price: GetPrice = PRICES.gets
@@ -117,9 +122,11 @@ def measuring(command: Callable[..., None]) -> Callable[..., None]:
 
 def measure(run: Run, work: Work, show: Callable[[Report], list[str]] | None = None) -> Report:
     """Run, print, write, draw, compare. Returns what was found. ``show`` replaces the usual text."""
-    from woodpecker.bench.plot import latency_svg
     from woodpecker.bench.report import compare, from_json, lines, to_json
 
+    for path in (run.json, run.plot):
+        if path is not None and path != STDOUT:
+            _check_writable(path)
     old = None if run.compare is None else from_json(read_file(run.compare), where=str(run.compare))
     with asyncio.Runner(loop_factory=_loop_factory(run)) as runner:
         report = runner.run(_report(run, work))
@@ -127,11 +134,19 @@ def measure(run: Run, work: Work, show: Callable[[Report], list[str]] | None = N
         write_file(run.json, to_json(report) + "\n")
     print(to_json(report) if run.json == STDOUT else "\n".join((show or lines)(report)))
     if run.plot is not None:
-        write_file(run.plot, latency_svg(report))
+        draw(report, run.plot)
     if old is not None:
         out = sys.stderr if run.json == STDOUT else sys.stdout
         print("\n".join(compare(old, report)), file=out)
     return report
+
+
+def draw(report: Report, path: Path) -> None:
+    """Write the plot that suits the report. Raises: InvalidRequest."""
+    from woodpecker.bench.lasting.plot import lasting_svg
+    from woodpecker.bench.plot import latency_svg
+
+    write_file(path, (lasting_svg if report.command == "lasting" else latency_svg)(report))
 
 
 def metadata_for(ctx: typer.Context, *, nodes: int | None = None) -> str | None:
@@ -164,6 +179,11 @@ def write_file(path: Path, text: str) -> None:
         path.write_text(text)
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be written: {error.strerror}") from error
+
+
+def _check_writable(path: Path) -> None:
+    if path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK):
+        raise InvalidRequest(f"{path} cannot be written: name a file in a writable folder")
 
 
 def _loop_factory(run: Run) -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -220,6 +240,11 @@ async def _report(run: Run, work: Work) -> Report:
         build=interpreter_build(),
         loop="uvloop" if run.uvloop else "asyncio",
     )
+
+
+def print_progress(what: str) -> None:
+    """Print a result of a long run at once, also without a terminal."""
+    print(what, file=sys.stderr, flush=True)
 
 
 def say(what: str) -> None:
