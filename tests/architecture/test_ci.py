@@ -69,7 +69,10 @@ def test_only_further_cases_of_the_guards_wait_for_a_release():
     missing = functions(collected("slow")) - functions(in_ci)
     # Each test of NFS boots a guest, so CI has only one.
     assert any(test.startswith("tests/faults/nfs/") for test in in_ci)
-    missing = {name for name in missing if not name.startswith("tests/faults/nfs/")}
+    # Kubernetes takes minutes to build, and its faults are those of the other scenarios.
+    assert not any(test.startswith("tests/faults/kubernetes/") for test in in_ci)
+    apart = ("tests/faults/nfs/", "tests/faults/kubernetes/")
+    missing = {name for name in missing if not name.startswith(apart)}
     assert {name.rpartition("::")[2] for name in missing} == RELEASE_ONLY | TOO_COSTLY
     for subject in ("log", "server", "quorum"):
         assert any(f"test_cuts_lose_nothing[{subject}-ext4-" in test for test in in_ci), subject

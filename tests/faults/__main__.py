@@ -23,6 +23,11 @@ MODULES = [
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",
     "tests.faults.nfs.scenarios",
+    "tests.faults.kubernetes.guide",
+    "tests.faults.kubernetes.restarts",
+    "tests.faults.kubernetes.rollouts",
+    "tests.faults.kubernetes.company",
+    "tests.faults.kubernetes.autoscaler",
 ]
 
 

@@ -49,7 +49,7 @@ MOST_STALLS = 100
 
 def _consumer(plan: Plan, group: str, more: dict[str, Any] | None = None) -> Any:
     options = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
-    options |= {"check.crcs": True, "fetch.wait.max.ms": 2000}
+    options |= {"check.crcs": True, "fetch.wait.max.ms": plan.kafka.get("fetch.wait.max.ms", 2000)}
     return Consumer(plan.kafka_options(options | (more or {})))
 
 

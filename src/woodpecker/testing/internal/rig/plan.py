@@ -117,6 +117,7 @@ class Plan:
     def kafka_options(self, more: dict[str, Any] | None = None) -> dict[str, Any]:
         options = {"bootstrap.servers": ",".join(self.brokers)} | self.kafka | (more or {})
         if "group.id" not in options:
-            # A producer would warn about it.
+            # A producer would warn about these.
+            options.pop("fetch.wait.max.ms", None)
             options.pop("session.timeout.ms", None)
         return options
