@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import Counter
 from dataclasses import replace
 
 from tests.faults.surroundings import NEWEST, RELEASES, UNHURRIED, begin_with, unnamed, upgrade
@@ -13,7 +14,7 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.servers import started
 from woodpecker.streaming.core.features import CUTS, LEVEL
-from woodpecker.testing.internal.rig.cluster import Cluster
+from woodpecker.testing.internal.rig.cluster import QUICK, Cluster
 from woodpecker.testing.internal.rig.command import scenario
 from woodpecker.testing.internal.rig.plan import HEAVY
 from woodpecker.testing.internal.rig.run import TIED
@@ -24,6 +25,9 @@ PLAN = {"reopen_s": 0, "rate": 3.0, "pace_s": 1.0}
 MANY_LOGS = 8  # three members have a budget of six
 # This outlasts the wait for a split, and a new coordinator's wait before it spaces blocks.
 WATCH_S = 80
+BACKLOG_BYTES, MESSAGE_BYTES, PARTITIONS = 900_000_000, 500_000, 6
+# On a busy machine, no producer is fast enough to outrun the release's archiving.
+STALLED = QUICK | {"archive_interval_ms": 86_400_000}
 
 
 async def released_cluster(run, release, distance=None, **options):
@@ -94,6 +98,50 @@ async def start_released_standby(run, cluster):
     standby.spawn()
     await standby.wait_ready(run.patience_s)
     return standby
+
+
+@scenario()
+async def upgrade_with_backlog(run):
+    """Upgrade a cluster that has accepted far more than it has archived."""
+    cluster = await released_cluster(run, "06ecce13")
+    for member in cluster.members:
+        member.settings = STALLED
+    load = await (await cluster.start()).load(**PLAN)
+    client = await run.stack.enter_async_context(load.connect())
+    bulk = await client.create_channel("bulk", partitions=PARTITIONS)
+    noise, sent = run.rng.randbytes(MESSAGE_BYTES), Counter()
+
+    async def backlog_bytes():
+        found = [await member.metrics() for member in cluster.members]
+        return sum(one["stream_archive_backlog_bytes"] for one in found)
+
+    async def send(index, count):
+        async with bulk.partition(index).producer() as producer:
+            for _ in range(count):
+                await producer.send(b"%d %d " % (index, sent[index]) + noise)
+                sent[index] += 1
+
+    async def is_behind():
+        return await backlog_bytes() >= BACKLOG_BYTES
+
+    async def has_caught_up():
+        return await backlog_bytes() < BACKLOG_BYTES / 100
+
+    each = BACKLOG_BYTES // MESSAGE_BYTES // PARTITIONS
+    await asyncio.gather(*(send(index, each) for index in range(PARTITIONS)))
+    await run.until(is_behind, "the release reports its backlog", poll_s=1)
+    for member in cluster.members:
+        run.say(f"{await backlog_bytes() / 1e6:.0f} MB are not archived")
+        member.settings = QUICK
+        await asyncio.gather(roll(run, [member]), *(send(index, 20) for index in range(PARTITIONS)))
+    await cluster.command("cluster", "upgrade")
+    await run.until(has_caught_up, "the backlog is archived", poll_s=1)
+    for index, count in sent.items():
+        read = 0
+        async for message in bulk.partition(index).consume(end="tail"):
+            assert message.payload == b"%d %d " % (index, read) + noise, (index, read)
+            read += 1
+        run.check(read == count, f"partition {index} has all {count} messages")
 
 
 @scenario()

@@ -16,6 +16,7 @@ OTHERS = [
     "upgrade-roles",
     "roles-to-members",
     "upgrade-to-joins",
+    "upgrade-with-backlog",
 ]
 
 
