@@ -77,14 +77,14 @@ def check(span: Span, facts: list[BatchMeta], begin: int, end: int) -> None:
 @given(BATCHES, st.lists(st.integers(0, 40), max_size=4), st.integers(1, 50), st.integers(0, 3))
 def test_all_cuts_of_all_logs(batches: list[Batch], cuts: list[int], apart: int, late: int):
     facts = facts_of(batches)
-    marking, begin, added = Marking(0, {}), 0, 0
 
     def add(end: int) -> int:
         for one in facts[added:end]:
             marking.add([one], 10)
         return max(added, min(end, len(facts)))
 
-    with patch.object(rules, "APART_BYTES", apart):
+    with patch.multiple(rules, APART_BYTES=apart, LAST_BATCHES=apart % 5):
+        marking, begin, added = Marking(0, {}), 0, 0
         for cut in sorted(cuts):
             if not added <= cut <= len(facts):
                 continue

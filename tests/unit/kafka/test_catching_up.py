@@ -78,6 +78,29 @@ def test_the_log_is_read_about_once(partitions, followed):
 
 
 @pytest.mark.deep
+def test_a_consumer_near_the_end_of_a_slow_log_reads_few_blocks_after_a_move(monkeypatch):
+    monkeypatch.undo()
+    blocks = 400
+
+    async def whole(bucket):
+        async with bucket.connect(background=False) as store:
+            async with service_on(store) as service:
+                client = service.connect()
+                await client.create("t", partitions=2)
+                for _ in range(blocks):
+                    await client.produce("t", batch(b"small"), 0)
+            async with service_on(store) as service:
+                client = service.connect()
+                await fetch(client, {0: blocks})
+                before = bucket.traffic()
+                (found,) = await fetch(client, {0: blocks - 3}, wait_ms=5_000)
+                assert read_head(found.records[0]).base_offset == blocks - 3
+                return (bucket.traffic() - before).requests["get"]
+
+    assert run_model(whole) < blocks // 10
+
+
+@pytest.mark.deep
 def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatch):
     monkeypatch.setattr("woodpecker.kafka.catch_up.MOST_WAITS", 3)
     # A run has 8 to 16 batches here, and the far partition must be far in either case.

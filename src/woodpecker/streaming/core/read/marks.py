@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import defaultdict, deque
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import field, replace
 from itertools import accumulate
@@ -22,6 +23,9 @@ from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 
 APART_BYTES = 1 << 20  # of log between two marks of a channel
+# After a move, consumers resume just before the end of the last part. A megabyte of a slow log is
+# thousands of objects, so each of a part's last batches gets a mark.
+LAST_BATCHES = 256
 PART_BYTES = 64 << 20
 PARTS_A_SIZE, LARGEST_PART = 64, 64
 NOTHING = Offsets()
@@ -180,6 +184,7 @@ class Marking:
         self.apart_bytes = APART_BYTES
         self._counted = counted
         self._courses: dict[int, _Course] = {}
+        self._last_batches: deque[tuple[int, Mark]] = deque(maxlen=LAST_BATCHES)
         self._cut = begin
 
     def add(self, metas: Iterable[BatchMeta], size_bytes: int) -> None:
@@ -194,6 +199,7 @@ class Marking:
             if course.last[0] < self._cut <= seq:
                 course.kept = course.last
             course.last = seq, column.offset, course.newest_ms
+            self._last_batches.append((column.vcid, course.last))
             if course.marked_at <= due_bytes and seq > course.marks.seqs[-1]:
                 course.marked_at = total_bytes
                 course.marks.add(course.last)
@@ -231,8 +237,11 @@ class Marking:
         """Return the part before the cut. All batches before the cut must have been added."""
         counted = sorted((vcid, one) for vcid, one in self._counted.items() if one.next)
         marked, counts, marks = _column(), [], Marks()
+        recent = defaultdict(list)
+        for vcid, mark in self._last_batches:
+            recent[vcid].append(mark)
         for vcid in sorted(self._courses):
-            own = self._before_cut(self._courses[vcid])
+            own = self._before_cut(self._courses[vcid], recent.get(vcid, ()))
             if own.seqs:
                 marked.append(vcid)
                 counts.append(len(own.seqs))
@@ -259,10 +268,12 @@ class Marking:
                 after._courses[vcid] = replace(course, marks=marks, marked_at=0)
         return after
 
-    def _before_cut(self, course: _Course) -> Marks:
-        end = bisect_left(course.marks.seqs, self._cut)
-        last = course.last if course.last[0] < self._cut else course.kept
-        return _with(course.marks.cut(0, end), last) if end else Marks()
+    def _before_cut(self, course: _Course, recent: Iterable[Mark]) -> Marks:
+        marks = course.marks.cut(0, bisect_left(course.marks.seqs, self._cut))
+        for mark in (*recent, course.kept, course.last):
+            if marks.seqs and marks.seqs[-1] < mark[0] < self._cut:
+                marks.add(mark)
+        return marks
 
 
 def _with(marks: Marks, last: Mark) -> Marks:

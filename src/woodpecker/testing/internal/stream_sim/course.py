@@ -58,7 +58,7 @@ def run_course(
     with (
         simulated_loop(rng) as loop,
         patch.object(retention, "EVERY_MS", TRIM_MS),
-        patch.object(marks, "APART_BYTES", MARK_BYTES),
+        patch.multiple(marks, APART_BYTES=MARK_BYTES, LAST_BATCHES=3),
     ):
         trace = None if write is None else Trace(loop.time, write)
         town = Town(loop, seed, plan, trace)
