@@ -113,10 +113,12 @@ async def _measure(store: str, system: _System, plan: Plan, java_warm_up_s: floa
     warm_up_s = java_warm_up_s if system.is_java else min(WARM_UP_S, plan.seconds / 2)
     # What the previous system has left in the page cache must not slow this one down.
     await _sync()
-    await system.latency(warm_up_s)
-    single = [await system.latency(min(LATENCY_S, plan.seconds)) for _ in range(plan.pairs)]
     await _turn(system, warm_up_s)
     bulk = [await _turn(system, plan.seconds) for _ in range(plan.pairs)]
+    # Latency comes last, when a JVM has had the most time to compile.
+    await _sync()
+    await system.latency(warm_up_s)
+    single = [await system.latency(min(LATENCY_S, plan.seconds)) for _ in range(plan.pairs)]
     figures = {
         "mb_s": rate_figures(bulk)["mb_s"],
         "turn_s": plan.seconds,

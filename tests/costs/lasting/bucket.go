@@ -53,6 +53,7 @@ var (
 	lock                   sync.Mutex
 	objects                = map[string]*object{}
 	uploads                = map[string]map[int]*object{}
+	requests               = map[string]int{}
 	buffers                = sync.Pool{New: func() any { return new([pageSize]byte) }}
 	spareMemory, spareFile []page
 	file                   *os.File
@@ -262,6 +263,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	sleep(median*math.Exp(*sigma*rand.NormFloat64()) + float64(max(r.ContentLength, 0)) / *speed / 1000)
 	lock.Lock()
 	defer lock.Unlock()
+	requests[kind]++
 	old, id, match, noMatch := objects[key], query.Get("uploadId"), r.Header.Get("If-Match"), r.Header.Get("If-None-Match")
 	switch {
 	case kind == "LIST":
@@ -313,6 +315,15 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// Prints the number of requests of each kind once the standard input is closed.
+func report() {
+	io.Copy(io.Discard, os.Stdin)
+	lock.Lock()
+	defer lock.Unlock()
+	fmt.Printf("The bucket got %d writes, %d listings and %d reads.\n",
+		requests["PUT"]+requests["POST"], requests["LIST"], requests["GET"]+requests["HEAD"])
+}
+
 func main() {
 	flag.Parse()
 	file = must(os.CreateTemp("", "bucket"))
@@ -329,6 +340,7 @@ func main() {
 	listener := must(net.Listen("tcp", *listen))
 	started = time.Now()
 	fmt.Println("ready")
+	go report()
 	if *cert != "" {
 		log.Fatal(http.ServeTLS(listener, http.HandlerFunc(serve), *cert, *certKey))
 	}

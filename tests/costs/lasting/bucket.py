@@ -44,6 +44,9 @@ def cheap_bucket(*, memory_mb, distance=DISTANT, tls=False, outage=(0, 0)):
             flags |= {"cert": files.server_certificate_file, "key": files.server_key_file}
             query = f"endpoint=https://{address}&ca_file={files.ca_file}"
         argv = [program, *(f"-{name}={value}" for name, value in flags.items())]
-        with running(argv, preexec_fn=end_with_parent) as process:
+        with running(argv, stdin=subprocess.PIPE, preexec_fn=end_with_parent) as process:
             assert process.stdout.readline() == b"ready\n"
             yield f"s3://bench/wal?{query}"
+            # Unlike the server's metrics, this counts each part of an upload.
+            process.stdin.close()
+            print(process.stdout.readline().decode(), end="")

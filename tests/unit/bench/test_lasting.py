@@ -68,12 +68,13 @@ def test_the_figures_cover_the_last_third_and_only_what_the_server_reports():
     assert "slowed" not in figures
 
 
-def test_a_run_fails_if_its_consumer_falls_behind():
+@pytest.mark.parametrize("offered", [60, 0])
+def test_a_run_fails_if_its_consumer_falls_behind(offered):
     samples = [
         Sample(at_s=s, counts={"acknowledged": s * 60e6, "followed": s * 40e6, "errors": 0})
         for s in range(181)
     ]
-    assert failures(samples, 60) == ["the consumer received only 40.0 MB/s"]
+    assert failures(samples, offered) == ["the consumer received only 40.0 MB/s"]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from statistics import mean
 
 from woodpecker.bench.figures import latency_figures
 
-LEAST_RATE_SHARE = 0.95  # of the offered rate
+LEAST_RATE_SHARE = 0.95  # of the offered rate, and for the consumer of the acknowledged one
 LEAST_SETTLED_SHARE = 0.8  # of the rate just before, if producers send as fast as they can
 MOST_GROWTH_SHARE = 0.05  # of the acknowledged rate
 # A light load waits minutes for its next round, and its debt grows until then.
@@ -131,7 +131,7 @@ def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:
         earlier, later = (_rate(half, count) / unit for half in halves)
         if later < LEAST_SETTLED_SHARE * earlier:
             found.append(f"the rate still dropped, from {earlier:.1f} to {later:.1f} {text}")
-    elif (followed := figures.get("followed_mb_s", rate)) < LEAST_RATE_SHARE * offered_mb_s:
+    if (followed := figures.get("followed_mb_s", rate)) < LEAST_RATE_SHARE * rate:
         found.append(f"the consumer received only {followed:.1f} MB/s")
     # Commits and transactions have no rate in bytes to compare the debt with.
     growth = figures.get("debt_growth_mb_s", 0) if name == "mb_s" else 0

@@ -374,7 +374,7 @@ def overview(
 
     seconds = seconds or (0.3 if quick else 1.5)
     plan = Plan(pairs=pairs or (1 if quick or seconds >= bench.LASTING_S else 5), seconds=seconds)
-    work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 12.0, only=only or ())
+    work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 20.0, only=only or ())
     if has_failed(measure(run, lambda target, _: work(target, print_progress), bench.lines)):
         raise typer.Exit(1)
 
