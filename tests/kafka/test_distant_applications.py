@@ -87,7 +87,7 @@ async def check_keeping_up(name, send, done):
     assert backlog < MESSAGES / 4
 
 
-@pytest.mark.parametrize("prepare", [streams, kafka_connect])
+@pytest.mark.parametrize("prepare", [pytest.param(streams, marks=pytest.mark.alone), kafka_connect])
 async def test_an_application_with_exactly_once(prepare, cluster, tmp_path):
     with closing(Run(await prepare(), cluster[1], tmp_path / "application")) as run:
         run.start()

@@ -11,13 +11,15 @@ from tests.seeds import ROOT
 
 from woodpecker.testing.internal.rig.run import TIED
 
+TOGETHER = pytest.param("together", marks=pytest.mark.alone)
+
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 @pytest.mark.parametrize("mib", [512, 2048])
 @pytest.mark.parametrize(
-    "case", ["catch-up", "large", "stalled", "producers", "large-producers", "together"]
+    "case", ["catch-up", "large", "stalled", "producers", "large-producers", TOGETHER]
 )
 def test_the_member_survives_and_its_readers_finish(case, mib, tmp_path):
     argv = [sys.executable, "-m", "tests.costs.memory", case, f"--mib={mib}"]

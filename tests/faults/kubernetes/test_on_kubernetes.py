@@ -8,7 +8,7 @@ import pytest
 from tests.faults.kit import play
 from tests.tiers import size
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000), pytest.mark.xdist_group("kubernetes")]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000), pytest.mark.alone]
 
 
 @pytest.fixture(scope="module")
