@@ -122,6 +122,7 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
         ("members=null", "members is missing"),
         (f"{SCALING},autoscaling.minMembers=9", "above autoscaling.maxMembers"),
         (f"{SCALING},extraArgs={{--dir=/tmp}}", "cannot have --dir"),
+        (f"{SCALING},resources.limits.cpu=4", "set resources.requests.cpu"),
         ("console.enabled=true", "unencrypted"),
         ("console.enabled=true,tls.existingSecret=certificate", "unencrypted"),
         ("console.write=true", "console.write needs console.enabled"),

@@ -96,7 +96,22 @@ async def delete_starting_pod(release):
         await release.wait_ready(1)
 
 
-STEPS = {"second-release": add_second_release, "early-stop": delete_starting_pod}
+async def turn_on_autoscaling(release):
+    """An autoscaler would remove members without draining their journals."""
+    run, upgrade = release.run, f"helm upgrade woodpecker {CHART} --reuse-values"
+    async with run.fault("turn on autoscaling"):
+        refusal = await release.shell(f"{upgrade} --set autoscaling.enabled=true", fails=True)
+        run.check("autoscaling.enabled" in refusal, f"the chart refuses it: {refusal}")
+        left = await release.shell("kubectl get hpa --output name")
+        run.check(not left, f"no autoscaler is left behind: {left}")
+        await release.shell(upgrade)
+
+
+STEPS = {
+    "second-release": add_second_release,
+    "early-stop": delete_starting_pod,
+    "autoscaling": turn_on_autoscaling,
+}
 
 
 @on_kubernetes("kubernetes-company", steps_flag(STEPS))

@@ -1,8 +1,17 @@
 {{- $name := include "woodpecker.name" . }}
 {{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
+{{- /* Helm would create the autoscaler before the StatefulSet is refused, and then leave it running. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if eq (empty .spec.volumeClaimTemplates) (empty $scaling.enabled) }}
+{{- fail "autoscaling.enabled cannot change in an installed release, because it decides whether members have volumes: see `woodpecker docs autoscaling`" }}
+{{- end }}
+{{- end }}
 {{- if $scaling.enabled }}
 {{- if gt (int $scaling.minMembers) (int $scaling.maxMembers) }}
 {{- fail "autoscaling.minMembers is above autoscaling.maxMembers: change one of them" }}
+{{- end }}
+{{- if and ((.Values.resources).limits).cpu (not ((.Values.resources).requests).cpu) }}
+{{- fail "the autoscaler's target is a share of the request: with resources.limits.cpu, set resources.requests.cpu to one core for each worker" }}
 {{- end }}
 {{- range .Values.extraArgs }}
 {{- if regexMatch "^--dir(=|$)" . }}
