@@ -41,9 +41,10 @@ bucket:
   # A ConfigMap whose ca.crt is the CA of a private S3 server. Pods read it when they start.
   caConfigMap: ""
 
-# A pod that joins running members stays unready and gets no logs back for this long. Clients may
-# still have its old address, which does not answer: CoreDNS and Java cache addresses for 30 seconds,
-# and librdkafka tries to connect for as long. Members still fail over to it at once.
+# A pod that joins running members gets no logs back for this long. Clients may still have its old
+# address, which does not answer: CoreDNS and Java cache addresses for 30 seconds, and librdkafka
+# tries to connect for as long. Members still fail over to it at once. It stays unready for a third
+# longer, so that its logs have returned before the next pod stops.
 settleSeconds: 30
 
 # Listens on IPv6 as well as IPv4. With an image of 0.3.0 or older, Kafka's ports then lose IPv4.
@@ -125,6 +126,7 @@ outside:
 cpu: "1"
 memory: 2Gi
 # Requests and limits that override cpu and memory. A request that is missing equals its limit.
+# A request for memory is also its limit, unless you give both.
 resources: {}
 storage: 20Gi
 storageClassName: ""

@@ -18,8 +18,8 @@ from woodpecker.testing.internal.rig.run import TIED
 from woodpecker.testing.servers.process import ServerProcess
 
 LONGEST_PAUSE_S = 5
-# The last pod gets its logs back only after the rollout has ended.
-AFTERMATH_S = 15
+# A pause may outlast the rollout.
+AFTERMATH_S = 5
 JAVA_CLIENTS = ["Java producer", "Java consumer"]
 # The load would otherwise raise the wait above this default. The log explains a long pause.
 LIBRDKAFKA = {"fetch.wait.max.ms": 500, "debug": "broker"}

@@ -42,6 +42,9 @@ from woodpecker.streaming.store_proof import ProvenDialer
 READY_MEMBERS, SETTLE = "ROLLOUT_READY_MEMBERS", "ROLLOUT_SETTLE_MS"
 # The address may still lead to a member that has just stopped, so one failure proves little.
 TRIES, PAUSE_MS, ANSWER_MS = 3, 500, 3_000
+# Logs return to the member when it has settled. If the next pod stopped during those moves, clients
+# would sit through both pauses, and perhaps through a change of the coordinator.
+RETURN_SHARE = 1 / 3
 MOST_STATUS_BYTES, MOST_WARNINGS = 16 << 20, 100
 SETTLING = "clients may still have the previous address of this member"
 ADVICE = (
@@ -66,7 +69,7 @@ class RolloutRole:
     Call ``until_accepted`` before the member opens its store.
 
     Attributes:
-        settings: the member's settings, by which a coordinator waits as long before it moves logs.
+        settings: the member's settings, by which a coordinator waits before it moves logs here.
 
     Raises: InvalidRequest: a variable is invalid.
     """
@@ -79,8 +82,8 @@ class RolloutRole:
         text = environ.get(SETTLE, str(stream.settle_ms))
         if not text.isdecimal():
             raise InvalidRequest(f"{SETTLE}={text!r}: give a number of milliseconds")
-        self._settle_ms = int(text)
-        self.settings = replace(settings, stream=replace(stream, settle_ms=self._settle_ms))
+        self._unready_ms = int(text) * (1 + RETURN_SHARE)
+        self.settings = replace(settings, stream=replace(stream, settle_ms=int(text)))
         self.waits_for = ""
 
     async def until_accepted(self, process: Process[Any]) -> None:
@@ -161,11 +164,11 @@ class RolloutRole:
             # The wait begins once the coordinator has found the new address, as its own wait does.
             while process.waits_for != SETTLING:
                 await process.runtime.sleep_ms(PAUSE_MS)
-            await process.runtime.sleep_ms(self._settle_ms)
+            await process.runtime.sleep_ms(self._unready_ms)
             self.waits_for = ""
 
         if self.waits_for:
-            _log.info("/readyz fails for %.0f s, because %s", self._settle_ms / 1000, SETTLING)
+            _log.info("/readyz fails for %.0f s, because %s", self._unready_ms / 1000, SETTLING)
             process.parts.callback(process.runtime.spawn(settle(), "settle").cancel)
 
     def status(self) -> dict[str, Any]:
