@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -49,4 +50,4 @@ def cheap_bucket(*, memory_mb, distance=DISTANT, tls=False, outage=(0, 0)):
             yield f"s3://bench/wal?{query}"
             # Unlike the server's metrics, this counts each part of an upload.
             process.stdin.close()
-            print(process.stdout.readline().decode(), end="")
+            sys.stdout.write(process.stdout.readline().decode())
