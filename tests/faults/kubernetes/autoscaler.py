@@ -22,7 +22,8 @@ from woodpecker.testing.servers.minio import MinioServer
 MINIMUM, POLL_S = 2, 10
 # The autoscaler looks every 15 seconds, and acts once a signal has lasted for a minute.
 DECISION_S = 90
-LIGHT = {"rate": 1000.0, "burst": 10, "sizes": (1000,)}
+# A log with only one partition has no archive, so it would never slow its producers.
+LIGHT = {"partitions": 6, "rate": 300.0, "burst": 6, "sizes": (1000,)}
 HEAVY = {"rate": 120.0, "burst": 3, "sizes": (50_000,)}
 ARCHIVE_BYTES_S = 1_500_000
 # With these, producers are slowed at a backlog of 16 MiB instead of 256.
