@@ -143,6 +143,8 @@ STEPS = {"slowed": slow_producers, "cpu": use_up_cpu}
 @on_kubernetes("kubernetes-autoscaler", steps_flag(STEPS))
 async def autoscaler(run, cluster, steps):
     """Keep the autoscaler at its minimum with a light load, and then make it add a member."""
+    # The autoscaler rests for three minutes after each step, including the one to its minimum.
+    run.patience_s *= 2
     for name in steps:
         namespace = await open_namespace(run, cluster)
         await STEPS[name](namespace)
