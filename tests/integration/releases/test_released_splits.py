@@ -14,7 +14,7 @@ from tests.processes import running_async
 
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.core.splits.slots import slot_of
-from woodpecker.streaming.requests import DescribeCluster
+from woodpecker.streaming.requests import DescribeCluster, SetPolicy
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 
 PROGRAM = Path(__file__).with_name("split_program.py")
@@ -48,6 +48,8 @@ async def test_busy_and_idle_handles_of_a_released_client_follow_two_splits(tmp_
     try:
         await service.start(GRANTS)
         async with service.client() as client:
+            # A move that interrupts the forbidden write would rightly leave its outcome unknown.
+            await ask_coordinator(client.environment, SetPolicy(balance=False), "keep logs")
             for name in NAMES:
                 await client.create_channel(name, partitions=3)
         await server.end(signal.SIGTERM)
