@@ -365,7 +365,7 @@ def overview(
     """Measure one log on a disk, on MinIO and on a distant bucket, beside Kafka and Pulsar.
 
     It starts all servers itself, and prints a Markdown table that includes each store's own limit.
-    With --seconds 60, the rates are lasting ones instead of bursts, and it takes 13 minutes.
+    With --seconds 60, the rates are lasting ones instead of bursts, and it takes 15 minutes.
     This needs java, mvn and minio, and up to 40 GB of free space.
     """
     from woodpecker.bench import overview as bench
