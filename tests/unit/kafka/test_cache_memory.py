@@ -9,6 +9,7 @@ import tracemalloc
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 
+from woodpecker.kafka.wire import groups_api
 from woodpecker.streaming.core.read import tail_buffer
 from woodpecker.streaming.node.read.tail import STEP_BYTES
 from woodpecker.testing.virtual import on_virtual_time
@@ -63,6 +64,41 @@ async def test_small_batches_count_with_their_real_memory_and_give_the_collector
             tracemalloc.stop()
         assert counted_bytes == pytest.approx(freed_bytes, rel=0.3)
         assert tracked - len(gc.get_objects()) < COUNT / 2
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("cache", ["tail", "runs"])
+@pytest.mark.parametrize(("partitions", "offset"), [(1, 10**9), (100, 1_000), (100, 10**9)])
+@on_virtual_time
+async def test_commits_count_with_the_memory_of_their_offsets(cache, partitions, offset):
+    committed = [
+        groups_api.CommittedPartition(partition_index=index, committed_offset=offset)
+        for index in range(partitions)
+    ]
+    topics = [groups_api.CommittedTopic(name="t", partitions=committed)]
+    async with a_service() as service:
+        client, leader = service.connect(), leader_of(service)
+        await client.create("t", partitions=partitions)
+        first, holder = leader.sequencer.acked, getattr(leader, cache)
+        holder.evict(holder.size_bytes)
+        tracemalloc.start()
+        try:
+            for _ in range(50):
+                for one in committed:
+                    one.committed_offset += 1
+                await client.ask(groups_api.OffsetCommitRequest(group_id="group", topics=topics))
+            await leader.runs.at(first, leader.sequencer.acked)
+            # The virtual runtime keeps the task that has read the run until others have started.
+            await asyncio.sleep(30)
+            gc.collect()
+            held_bytes = tracemalloc.get_traced_memory()[0]
+            counted_bytes = holder.evict(holder.size_bytes)
+            # This also empties Python's lists of free tuples.
+            gc.collect()
+            freed_bytes = held_bytes - tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+        assert 0.8 < counted_bytes / freed_bytes < 3
 
 
 @on_virtual_time

@@ -30,7 +30,12 @@ from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Admit, data_of, meta_of
 from woodpecker.streaming.core.write.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
+from woodpecker.streaming.node.read.log_batch import (
+    ENTRY_OVERHEAD_BYTES,
+    LogBatch,
+    memory_of_record,
+    type_of,
+)
 from woodpecker.streaming.node.write.columns import Prepared
 from woodpecker.streaming.node.write.turn import Answer as Answer  # noqa: PLC0414  offered here
 from woodpecker.streaming.node.write.turn import Sequenced, Turn
@@ -298,7 +303,9 @@ class Sequencer:
         type_ = type_of(batch.meta)
         # Unlike a list, a tuple of bytes is soon ignored by the garbage collector.
         messages = Messages(payloads=(payload,), types=(type_,) if type_ else ())
-        self._hand_over_alone(turn, messages, len(payload), None)
+        self._hand_over_alone(
+            turn, messages, len(payload), None, memory_of_record(body, batch.column)
+        )
         return batch.meta
 
     def after_all(
@@ -454,7 +461,7 @@ class Sequencer:
 
     def _hand_over_alone(
         self, turn: Turn, messages: Messages, size_bytes: int, headers: Sequence[EntryHeaders] | None,
-        extra_bytes: int = 0,
+        extra_bytes: int,
     ) -> None:  # fmt: skip
         """Hand over a turn of one batch, which may join the turn before it."""
         (batch,) = turn.batches

@@ -13,7 +13,7 @@ from woodpecker.codec.kafka_records import record_count
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
 from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
@@ -27,6 +27,9 @@ from woodpecker.streaming.message_columns import (
 
 ENTRY_OVERHEAD_BYTES = 64  # the approximate cost of an entry beyond its own bytes
 OBJECT_BYTES = 56  # the further memory of a key, or of one message's packed properties
+# A record such as a commit has all its content in its stream column. Each byte beyond the head
+# takes about this many once it is decoded, because most values become objects of their own.
+COLUMN_HEAD_BYTES, DECODED_FACTOR = 32, 16
 
 
 class LogBatch(Struct, eq=False, gc=False):
@@ -39,7 +42,7 @@ class LogBatch(Struct, eq=False, gc=False):
     Attributes:
         meta: the batch metadata.
         size_bytes: the consumer credit that it uses.
-        extra_bytes: what it occupies in the tail buffer beyond that.
+        extra_bytes: what it occupies in a cache beyond that.
     """
 
     meta: BatchMeta
@@ -143,7 +146,8 @@ def packed_pieces_of(batch: Batch, name: str) -> Iterator[LogBatch | PackedBatch
 
 def _piece(batch: Batch, name: str, seq: int, count: int, data: bytes, tick: int) -> LogBatch:
     meta = BatchMeta(seq, count, tick, decode_column(data, where=f"log {name!r} seq {seq}"))
-    return LogBatch(meta, size_of_meta(meta), None, batch)
+    extra_bytes = memory_of_record(meta.column.body, data)
+    return LogBatch(meta, size_of_meta(meta), None, batch, extra_bytes=extra_bytes)
 
 
 def kafka_batch(meta: BatchMeta, payload: bytes) -> LogBatch:
@@ -178,6 +182,13 @@ def sizes_of_pairs(column: Sequence[Properties]) -> Iterator[int]:
     if type(column) is PackedProperties:
         return column.sizes()
     return (sum(map(len, chain(*pairs))) + PAIR_OVERHEAD_BYTES * len(pairs) for pairs in column)
+
+
+def memory_of_record(body: Body, column: bytes) -> int:
+    """Estimate how much more memory a body takes than that of a batch of messages."""
+    if isinstance(body, (Records, Data)):
+        return 0
+    return DECODED_FACTOR * max(0, len(column) - COLUMN_HEAD_BYTES)
 
 
 def memory_of_headers(batch: Batch) -> int:

@@ -24,6 +24,7 @@ from woodpecker.streaming.node.read.tail import TailBudget
 RUN_BYTES = 2 << 20
 CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may use
 PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
+BLOCK_OVERHEAD_BYTES = 1_500  # the same for a block, which in a slow log has a single batch
 OPEN_READERS = 8
 FETCHES = 8  # the most fetches that run at once
 # Each holds a few blocks, so a log gets only one of both for this much of the node's budget.
@@ -258,7 +259,8 @@ class Runs:
                 pieces.extend(pieces_of(batch, self._log.name))
                 end = batch.end_seq
                 size += batch.payload_bytes + 64 * len(batch) + memory_of_headers(batch)
-                size += PIECE_OVERHEAD_BYTES * (len(pieces) - before)
+                size += BLOCK_OVERHEAD_BYTES
+                size += sum(PIECE_OVERHEAD_BYTES + one.extra_bytes for one in pieces[before:])
         except BaseException:
             await reader.aclose()
             raise

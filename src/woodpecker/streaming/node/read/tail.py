@@ -21,7 +21,7 @@ from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, Packed
 from woodpecker.streaming.node.write.turn import ByField
 
 Content = LogBatch | Ephemeral
-# The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
+# The memory of the objects that describe a batch. It exceeds the size of a small message.
 SLOT_BYTES = 448
 PACKED_SLOT_BYTES = 168  # the same for a Kafka batch, of which only bytes and numbers are kept
 # Eviction frees a little extra, so that not every batch has to evict. Much more would pause the
