@@ -8,7 +8,6 @@ import pkgutil
 from importlib import import_module
 
 import pytest
-from tests.seeds import in_ci
 
 from woodpecker.bench import goals, targets
 from woodpecker.bench.goals.table import HEAD, Found, Goal
@@ -20,6 +19,9 @@ SHARE = Goal("bulk", 0.9)
 TIMES = Goal("alone", 1.3, "x")
 RATE = Goal("read", 900, " MB/s")
 PLAN = Plan(pairs=1, seconds=0.05)
+# On a busy machine, a Kafka that has just started does not deliver the messages of its warm-up in time.
+MARKS = dict.fromkeys(["keyed", "small_requests"], pytest.mark.alone)
+PARTS = [pytest.param(part, marks=MARKS.get(part, ())) for part in targets.PARTS]
 
 
 @pytest.mark.parametrize(
@@ -61,7 +63,7 @@ async def test_an_unknown_part_is_refused(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("part", in_ci(["lone"], targets.PARTS))
+@pytest.mark.parametrize("part", PARTS)
 async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):
     if part in ("jobs", "queues"):
         # These compare with Redis, whose client is in the extra `peers`.
