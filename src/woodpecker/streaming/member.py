@@ -31,7 +31,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.features import find_level, refuse_unknown_level
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
@@ -218,9 +218,11 @@ class Member:
         Raises:
             Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
             Conflict: this is a standalone service, and another one is running.
-            InvalidRequest: a restore into this store has not finished.
+            InvalidRequest: a restore into this store has not finished, or its feature level is
+                too high.
         """
         await refuse_unfinished_restore(self._records.store)
+        await refuse_unknown_level(self._records)
         await self.access.start(self.authorizer.follow)
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)

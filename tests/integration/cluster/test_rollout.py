@@ -17,6 +17,9 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles import rollout
 from woodpecker.server.roles.member import MemberProcess, MemberSettings
 from woodpecker.server.roles.streaming_settings import ProcessSettings
+from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.servers.certificates import make_certificates
@@ -63,7 +66,8 @@ async def start(tmp_path, monkeypatch):
             MemberSettings(serving=serving, name=name, directory=None, journal={}, journal_port=1)
         )
         stack.push_async_callback(process.close)
-        stack.push_async_callback(cancel_and_wait, asyncio.create_task(process.start()))
+        process.starting = asyncio.create_task(process.start())
+        stack.push_async_callback(cancel_and_wait, process.starting)
         return process
 
     async with AsyncExitStack() as stack:
@@ -130,6 +134,15 @@ async def test_a_member_that_joins_ready_ones_runs_at_once_and_is_ready_later(st
     slow, quick = start("slow", access), start("quick", rotating, settle_ms=1)
     await until(lambda: not quick.waits_for and slow.waits_for == rollout.SETTLING)
     assert old._streaming.settings.stream.settle_ms == 600_000
+
+
+async def test_a_member_that_does_not_know_the_feature_level_refuses_to_start(start):
+    """Otherwise a rollback replaces one member after another, until none can lead a log."""
+    old = start("old", PLAIN)
+    await until(lambda: not old.waits_for)
+    await old._streaming.member._records.change(FEATURES, lambda _: Features(level=LEVEL + 1))
+    with pytest.raises(InvalidRequest, match=f"feature level {LEVEL + 1}"):
+        await start("new", PLAIN).starting
 
 
 def test_an_expired_certificate_is_an_error(tmp_path):

@@ -33,7 +33,7 @@ def upgrade(
 ) -> None:
     """Raise the feature level of the store, once all members run this version.
 
-    This enables the new features. Afterwards, older versions cannot open the store.
+    This enables the new features. It cannot be undone, and older members can no longer serve the store.
     """
     session: Session = ctx.obj
     level, inactive = session.with_client(lambda client: _raise_level(client, session.access))

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES, PCHANNELS
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
@@ -31,6 +31,19 @@ async def find_level(records: StreamRecords) -> int:
         return ((await records.load(FEATURES)).record or wanted).level
     stored = await records.change(FEATURES, lambda found: found or wanted, seen=seen)
     return stored.record.level
+
+
+async def refuse_unknown_level(records: StreamRecords) -> None:
+    """Keep out a member that could lead no log, so that a rollback stops at its first one.
+
+    Raises: InvalidRequest: this version is too old. Unavailable.
+    """
+    found = (await records.load(FEATURES)).record
+    if found is not None and found.level > LEVEL:
+        raise InvalidRequest(
+            f"the store is at feature level {found.level}, and this version knows only {LEVEL}: "
+            "start a newer version, because the level cannot be lowered"
+        )
 
 
 class KnownLevel:

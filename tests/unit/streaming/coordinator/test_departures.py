@@ -12,6 +12,7 @@ from tests.unit.streaming.coordinator.test_forgetting import known
 from woodpecker.errors import Conflict
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles.streaming_pages import _down_by_name
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
@@ -222,4 +223,17 @@ async def test_a_member_is_kept_unless_its_safeguard_is_broken(scenario, is_muta
     assert any(removals) == is_mutated
     assert is_mutated or set(await world.records.all(NODES)) == names
     assert await world.calm.list("meta/nodes/") == journals
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_member_that_returns_with_too_old_a_version_is_reported(monkeypatch):
+    world = await running("n1", "n2", "n3")
+    monkeypatch.setattr("tests.unit.streaming.coordinator.kit.LEVEL", LEVEL - 1)
+    await world.nodes.pop("n3").kill()
+    await world.node("n3")
+    await world.sleep(30)
+    (need,) = needs_of(await world.state(), [])
+    assert need.level == "problem"
+    assert "n3" in need.text and f"feature level {LEVEL}" in need.text
     await world.stop()
