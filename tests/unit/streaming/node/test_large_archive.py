@@ -248,6 +248,18 @@ async def test_a_log_that_cannot_load_its_checkpoint_says_so_at_once(caplog):
         assert checkpoints.PREFIX in warning
 
 
+@pytest.fixture
+def _without_older_garbage():
+    """Collects what earlier tests have left frozen, because its warnings would fail this one."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sys.unraisablehook", lambda _: None)
+        gc.unfreeze()
+        gc.collect()
+    yield
+    gc.freeze()
+
+
+@pytest.mark.usefixtures("_without_older_garbage")
 @on_virtual_time
 async def test_a_former_leaders_slices_leave_memory_although_they_were_frozen(monkeypatch):
     monkeypatch.setattr(pauses, "MUCH_GARBAGE_BYTES", 1)
@@ -265,7 +277,6 @@ async def test_a_former_leaders_slices_leave_memory_although_they_were_frozen(mo
             await cluster.release(successor)
             await until(lambda: archives() is None, within_s=30)
         finally:
-            gc.unfreeze()
             await cancel_and_wait(collecting)
 
 
