@@ -7,7 +7,17 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from tests.unit.streaming.node.kit import EARLIEST, VCID, Cluster, Member, P, one_node, produce
+from tests.unit.streaming.node.kit import (
+    EARLIEST,
+    VCID,
+    Cluster,
+    Member,
+    P,
+    a_cluster,
+    one_node,
+    produce,
+    until,
+)
 
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import FEATURES
@@ -249,3 +259,24 @@ async def test_a_log_limits_the_number_of_its_subscriptions() -> None:
         with pytest.raises(Refused, match="woodpecker subscription delete"):
             await attach(member, "second")
         assert (await attach(member)).generation == 2
+
+
+@pytest.mark.parametrize("level", [2, 3, 4, 5])
+@pytest.mark.parametrize("count", [0, 2])
+@on_virtual_time
+async def test_a_subscription_begins_in_a_log_that_was_trimmed_before_its_first_message(
+    level, count
+):
+    async with a_cluster(level=level) as cluster:
+        member = await cluster.node("n1")
+        await cluster.assign(member)
+        created = await cluster.create(member, retention_age_s=60)
+        for _ in range(2):
+            await cluster.release(member)
+            await cluster.assign(member)
+        await until(lambda: member.leader.earliest > created.seq, within_s=300)
+        sent = await send(cluster, member, count) if count else []
+        state = await attach(member)
+        assert all(state.done <= one for one in sent)
+        (last,) = await send(cluster, member, 1)
+        assert (await commit(member, state, last)).done == last
