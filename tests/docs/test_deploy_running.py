@@ -98,7 +98,7 @@ def test_the_image_serves_kafka_and_keeps_its_messages_in_the_volume(debian, tmp
     # Its mounts and processes end with these namespaces.
     buildah = ("unshare", "--mount-proc", "--pid", "--kill-child", "buildah", *storage)
     recipe = DEPLOY / "container/Containerfile"
-    (base,) = set(re.findall(r"^FROM (\S+)", recipe.read_text(), re.MULTILINE))
+    (base,) = set(re.findall(r"^FROM (\S+:\S+)", recipe.read_text(), re.MULTILINE))
     empty = run(*buildah, "from", "scratch")
     run(*buildah, "add", empty, debian, "/")
     run(*buildah, "config", f"--env=PATH={ENV['PATH']}", empty)
