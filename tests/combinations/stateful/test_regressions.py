@@ -24,6 +24,10 @@ CASES = {
     "a group that only a copier has used is still a copy after a restore": (
         "Setup(); Revert(); CopyOffset(); Restore(); CopyOffset()"
     ),
+    "a reader at a tick is warned of a gap after the parent of its log was trimmed": (
+        "Setup(eager_archive=True, mode='quorum'); Send(how='delete', keys='ab'); DeleteRecords(); "
+        "Split(); Read(reader='gaps')"
+    ),
     "a copier still updates a group's offset after a restore": (
         "Setup(); Mirror(); Copy(); CopyOffset(lag=1); Restore(); CopyOffset()"
     ),

@@ -128,8 +128,11 @@ async def may_have_gap(place: Serving, vcid: int, start: Start) -> bool:
     try:
         if slices and slices[0].first_tick < start.value:
             seq = await channel_seq_at(place, vcid, start.value)
-        elif (seq := await seq_at(place, start.value)) <= place.earliest:
-            return True
+        else:
+            seq = await seq_at(place, start.value)
+            # The search passes over a trim silently, and a leader hears late of its parent's trims.
+            if seq <= place.earliest or seq <= await place.lineage.earliest():
+                return True
     except OutOfRange:
         return True
     return kept.is_missed_from(Position(seq))
