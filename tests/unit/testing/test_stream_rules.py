@@ -156,6 +156,17 @@ def test_only_the_first_batch_that_is_kept_may_lack_its_beginning() -> None:
         assert broken([*rules.told(book, history), *rules.agreement(view, history)]) == faults
 
 
+def test_an_expired_batch_may_lack_its_beginning_only_where_a_late_reader_began() -> None:
+    book = Book("ch", sent=[Sent("k", [b"c", b"d"], outcome="ack", offset=0)])
+    for view, faults in (
+        (View("late", is_first=False, events=[D]), []),
+        (View("skips the beginning", is_first=False, events=[B, D]), ["S5"]),
+        (View("skips the end", is_first=False, events=[C]), ["S5"]),
+        (View("early", events=[D]), ["S5"]),
+    ):
+        assert broken(rules.told(book, rules.merged([], 9, [view]))) == faults
+
+
 def test_what_is_trimmed_is_not_missed() -> None:
     book = Book("ch", sent=[Sent("p", [b"x"], outcome="ack", position=at(2))])
     assert not broken(rules.told(book, History(all=[C, D], kept_from=3)))

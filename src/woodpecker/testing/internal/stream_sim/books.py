@@ -144,12 +144,14 @@ class History:
         kept_from: seq; all from there on is still there.
         spans: (first, last) seq of stretches below it that are known without a gap.
         cut: the first message that is kept, if retention has stopped inside its batch.
+        former_starts: expired messages at which a late reader began, also inside a batch.
     """
 
     all: list[Shown]
     kept_from: int = 0
     spans: list[tuple[int, int]] = field(default_factory=list)
     cut: Position | None = None
+    former_starts: list[Position] = field(default_factory=list)
 
     def knows(self, place: Position) -> bool:
         """Whether a message at this place would have been seen: all that reading it takes is there, or was."""

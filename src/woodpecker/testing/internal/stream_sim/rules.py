@@ -57,9 +57,10 @@ def course(view: View) -> Faults:
 def merged(kept: Sequence[Shown], kept_from: int, views: Sequence[View]) -> History:
     """One history of what is there and what was there; views that differ are found by ``agreement``."""
     places = {one.position: one for one in kept}
-    spans = []
+    spans, former_starts = [], []
     # A subscription may hold the second half of a batch, after the first half has expired.
     is_cut = kept and kept[0].position.seq == kept_from and kept[0].position.index
+    cut = kept[0].position if is_cut else None
     for view in views:
         got = view.got
         if view.type is not None or not got:
@@ -68,11 +69,14 @@ def merged(kept: Sequence[Shown], kept_from: int, views: Sequence[View]) -> Hist
             if one.low < kept_from:
                 places.setdefault(one.position, one)
         spans.append((0 if view.is_first else got[0].position.seq, got[-1].position.seq))
+        if not view.is_first and got[0].position < (cut or Position(kept_from)):
+            former_starts.append(got[0].position)
     return History(
         all=[places[place] for place in sorted(places)],
         kept_from=kept_from,
         spans=spans,
-        cut=kept[0].position if is_cut else None,
+        cut=cut,
+        former_starts=former_starts,
     )
 
 
@@ -128,7 +132,7 @@ def told(book: Book, history: History) -> Faults:
 
 
 def _told_wrong(sent: Sent, found: list[Position], history: History) -> Faults:
-    expired = found[0].index if found and found[0] == history.cut else 0
+    expired = found[0].index if found and found[0] in (history.cut, *history.former_starts) else 0
     if found and len(found) < len(sent.payloads) - expired:
         yield "S5", f"{len(found)} of {len(sent.payloads)} messages are there"
     elif sent.is_txn and len({position.seq for position in found}) > 1:
