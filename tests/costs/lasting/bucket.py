@@ -50,4 +50,4 @@ def cheap_bucket(*, memory_mb, distance=DISTANT, tls=False, outage=(0, 0)):
             yield f"s3://bench/wal?{query}"
             # Unlike the server's metrics, this counts each part of an upload.
             process.stdin.close()
-            sys.stdout.write(process.stdout.readline().decode())
+            sys.stderr.write(process.stdout.readline().decode())
