@@ -19,6 +19,9 @@ from typing import Protocol
 
 from woodpecker.lazy_dataclasses import dataclass
 
+# No record ever has this version. A write that expects it tests whether the store accepts writes.
+NO_VERSION = "none"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:

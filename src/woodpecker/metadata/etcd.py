@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.codec.records import decode_store_marker
 from woodpecker.errors import Closed, Conflict, Corrupt, InvalidRequest, WoodpeckerError
-from woodpecker.metadata.base import Lease, Record
+from woodpecker.metadata.base import NO_VERSION, Lease, Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.etcd_room import EtcdRoom
 from woodpecker.metadata.etcd_versions import SeenVersions, revision_of
@@ -203,7 +203,7 @@ class EtcdMetadata:
             condition.target, condition.create_revision = pb.Compare.CREATE, 0
         else:
             is_safe = self._versions.is_safe_until(expect, asked_ms + self._timeout_ms)
-            if not is_safe and (await self._look(key))[0] != expect:
+            if expect != NO_VERSION and not is_safe and (await self._look(key))[0] != expect:
                 raise self._conflict(key, expect)
             condition.target, condition.mod_revision = pb.Compare.MOD, revision_of(expect)
         reply = await self._connection.call(

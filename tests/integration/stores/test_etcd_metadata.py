@@ -21,6 +21,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
+from woodpecker.metadata.base import NO_VERSION
 from woodpecker.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
 from woodpecker.metadata.etcd_versions import revision_of
 from woodpecker.runtime.runtime import SystemRuntime
@@ -177,8 +178,12 @@ async def test_a_full_etcd_is_told_with_what_helps(tmp_path, monkeypatch):
         assert (room.problem(), room.is_compacted) == ("", False)
         await asyncio.to_thread(cluster.compact, room.revisions)
         assert (await store.room()).is_compacted
+        with pytest.raises(Conflict):
+            await store.put(KEY, b"", expect=NO_VERSION)
         with pytest.raises(WoodpeckerError, match="etcd is full: compact and defragment it"):
             await fill()
+        with pytest.raises(WoodpeckerError, match="etcd is full"):
+            await store.put(KEY, b"", expect=NO_VERSION)
         await store.close()
         told = await asyncio.to_thread(
             subprocess.run, [*program, "doctor"], capture_output=True, text=True

@@ -9,6 +9,7 @@ from typing import Any
 
 from woodpecker.codec import keys
 from woodpecker.errors import AlreadyExists, Conflict, Unavailable, WoodpeckerError
+from woodpecker.metadata.base import NO_VERSION
 from woodpecker.runtime.tasks import TaskSet, mark_error_seen
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.cluster.health import HealthReport
@@ -69,7 +70,8 @@ class StoreProbe:
             return
         # The condition never holds, so this adds nothing to etcd's history. A full etcd refuses it.
         with suppress(Conflict):
-            await self._within_limit(store.put(UNUSED_KEY, b"", expect="1"), f"at {store.url}")
+            write = store.put(UNUSED_KEY, b"", expect=NO_VERSION)
+            await self._within_limit(write, f"at {store.url}")
 
     async def _write(self) -> None:
         objects = self._context.client.environment.places.objects("")
