@@ -24,6 +24,7 @@ from woodpecker.server.roles.troubles import Troubles
 from woodpecker.streaming.auth.audit import PREFIX
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.access import events
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -41,9 +42,9 @@ class Cluster:
     """Members a, b and c. The first is the coordinator, and serves the console."""
 
     def __init__(self):
-        store, self.runtime = kit.Cluster(1), VirtualRuntime()
+        self.shared, self.runtime = kit.Cluster(1), VirtualRuntime()
         self.network = MemoryNetwork(self.runtime)
-        self.sites = {name: kit.Site(store, number) for number, name in enumerate("abc", 1)}
+        self.sites = {name: kit.Site(self.shared, n) for n, name in enumerate("abc", 1)}
         self.journal_fault = ""
         self.members = {}
 
@@ -145,6 +146,20 @@ async def test_a_sick_member_is_named_with_the_answer_of_the_store():
         assert (began.name, ended.name) == ("b", "b") and ANSWER in began.reason
         assert moved.what.startswith("moved log") and moved.what.endswith("to b")
         assert moved.reason == "the members had changed"
+
+
+@on_virtual_time
+async def test_a_member_that_is_too_old_for_the_store_raises_the_alert(monkeypatch):
+    async with a_cluster(producers=0) as cluster:
+        monkeypatch.setattr("woodpecker.streaming.node.service.LEVEL", LEVEL - 1)
+        cluster.sites["d"] = kit.Site(cluster.shared, 4)
+        async with AsyncExitStack() as stack:
+            await cluster.start("d", stack)
+            await asyncio.sleep(30)
+            (series,) = cluster.series()
+            assert (series["kind"], series["name"]) == ("member", "d")
+            assert f"feature level {LEVEL}" in series["reason"]
+        await asyncio.sleep(30)
 
 
 @pytest.mark.parametrize("producers", [0, 3])

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.cluster.load_reports import PastRebalance
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.member import Member
 
 METRIC = "woodpecker_stream_trouble"
@@ -69,7 +70,9 @@ class Troubles(Collector):
             found[STORE, ""] = self._member.stamps.problem
         if term is not None:
             self._record_rebalance(term.rebalancer.last)
-            found |= {(MEMBER, name): why for name, why in term.membership.fleet.sick.items()}
+            for name, node in term.membership.fleet.nodes.items():
+                if why := term.examiner.why_sick(node):
+                    found[MEMBER, member_of(name)] = why
             for link in term.examiner.broken_links:
                 found[LINK, f"from {link.source} to {link.target}"] = ""
             if term.examiner.store_fault:

@@ -13,7 +13,7 @@ from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.health import BrokenLink, HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.sickness import Findings, Vitals
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.features import AUTOSCALING
+from woodpecker.streaming.core.features import AUTOSCALING, too_old
 
 EXAMINE_MS = 1_000.0
 # A node that reports later than this was cut off, so the diagnoses that it knows may be outdated.
@@ -62,6 +62,13 @@ class Examiner:
         elif report.diagnoses and report.epoch < epoch and now_ms - self._began_ms < INHERIT_MS:
             self._findings = sickness.inherited(self._findings, report.diagnoses, now_ms)
             self._examine()
+
+    def why_sick(self, node: Node) -> str:
+        """Return what to tell an operator about a node that can lead no log, or ""."""
+        # Versions before 0.4.0 start and report ready at a level that they do not know.
+        if too_old([node.record], level := self._level()) and self._is_alive(node):
+            return f"its version does not know feature level {level}, so upgrade it"
+        return self._membership.fleet.sickness(node.record.node)
 
     def _examine(self) -> None:
         now_ms, before = self._runtime.monotonic_ms(), self._findings.sick

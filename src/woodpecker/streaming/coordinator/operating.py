@@ -20,7 +20,7 @@ from woodpecker.streaming.core.cluster import draining
 from woodpecker.streaming.core.cluster.assignment import HOLDING
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS, too_old
+from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS
 from woodpecker.streaming.core.records import NodeRecord, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import PchannelStatus
@@ -196,10 +196,6 @@ class Operations:
         waits_for = ""
         if record.draining and not is_free:
             waits_for = ", ".join(self._why_held(pchannel) for pchannel in sorted({*owned, *held}))
-        sick, level = self._membership.fleet.sickness(name), self._balancer.level
-        # Versions before 0.4.0 start and report ready at a level that they do not know.
-        if standing is not NodeHealth.GONE and too_old([record], level):
-            sick = f"its version does not know feature level {level}, so upgrade it"
         return NodeInfo(
             node=name,
             incarnation=record.incarnation,
@@ -221,7 +217,7 @@ class Operations:
             pacing=self._membership.pacing(name),
             memory=self._membership.memory(name),
             held_producers=self._membership.held_producers(name),
-            sick=sick,
+            sick=self._examiner.why_sick(node),
             store_fault=node.health.store_fault if node.health and node.is_heard(now_ms) else "",
         )
 
