@@ -7,6 +7,8 @@ import socket
 import struct
 from contextlib import AsyncExitStack
 
+from grpc import ChannelConnectivity
+
 from woodpecker.host.ports import free_port
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.requests import Prove, Proven
@@ -68,3 +70,21 @@ async def test_the_first_call_after_a_restart_goes_to_the_new_address():
 
         replies = await asyncio.gather(*(pod.call(Prove(), timeout_ms=5_000) for _ in range(3)))
         assert {reply.process for reply in replies} == {NEW}
+
+
+async def test_the_addresses_of_former_servers_are_forgotten():
+    async def prove():
+        return Proven(process="", token="")
+
+    runtime = SystemRuntime()
+    async with AsyncExitStack() as stack, asyncio.timeout(30):
+        dialer = GrpcDialer(runtime)
+        stack.push_async_callback(dialer.close)
+        for address in [f"{OLD}:{free_port()}" for _ in range(3)]:
+            server = GrpcServer(address, runtime)
+            stack.push_async_callback(server.close)
+            await server.start(Services(prove=prove))
+            await dialer.endpoint(address).call(Prove())
+            assert (list(dialer._channels), list(dialer._users)) == ([address], [])
+            await server.close()
+            await dialer.state_change(dialer.channel(address), ChannelConnectivity.READY)

@@ -123,16 +123,23 @@ class GrpcDialer:
 
         gRPC resolves a name when it loses a connection, and tries that address at the next call,
         however much later. A pod has a new address by then, and the old one drops packets. So a
-        channel that is neither connected nor in use is replaced.
+        channel that is neither connected nor in use is replaced. Whenever a channel is added, all
+        such channels are closed, because many addresses are never called again.
         """
-        channel = None if self._users[address] or self.is_closed else self._channels.get(address)
-        if channel is not None and channel.get_state() is grpc.ChannelConnectivity.IDLE:
-            self._tasks.spawn(self._channels.pop(address).close(), "close an idle channel")
+        for known in [address] if address in self._channels else list(self._channels):
+            if not self._users[known] and not self.is_closed:
+                self._close_if_idle(known)
         self._users[address] += 1
 
     def release(self, address: str) -> None:
         """See ``acquire``."""
         self._users[address] -= 1
+        if not self._users[address]:
+            del self._users[address]
+
+    def _close_if_idle(self, address: str) -> None:
+        if self._channels[address].get_state() is grpc.ChannelConnectivity.IDLE:
+            self._tasks.spawn(self._channels.pop(address).close(), "close an idle channel")
 
     def channel(self, address: str) -> grpc.aio.Channel:
         """Return the channel to ``address``. Raises: Refused(UNAVAILABLE): the dialer is closed."""
