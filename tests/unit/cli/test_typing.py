@@ -86,6 +86,8 @@ def test_arguments_below_zero_go_last(typed: str, arranged: str) -> None:
         ("consume x --group g", "type: woodpecker consume NAME"),
         ("lgo list", "type: woodpecker log list"),
         ("log lits", "type: woodpecker log list"),
+        ("cluster downgrade", "|upgrade"),
+        ("log undelete x", "|delete|"),
         ("log trim x", "missing --before; type: woodpecker log trim NAME --before SEQ"),
         ("log describe", "missing NAME; type: woodpecker log describe NAME"),
         ("read x --limit many", "--limit: "),

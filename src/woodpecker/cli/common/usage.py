@@ -83,7 +83,12 @@ def _nearest(wrong: str, known: Sequence[str]) -> str | None:
     by_word = {name.lstrip("-"): name for name in known}
     # What the settings call the LogStore, the flags of a member call its journal.
     near = get_close_matches(wrong.replace("--logstore-", "--journal-").lstrip("-"), by_word, 1)
-    return by_word[near[0]] if near else None
+    return by_word[near[0]] if near and not _is_opposite(wrong, near[0]) else None
+
+
+def _is_opposite(wrong: str, known: str) -> bool:
+    """Whoever types ``undelete`` or ``downgrade`` must not be told to delete or upgrade."""
+    return wrong != known and wrong in (f"un{known}", known.replace("up", "down"))
 
 
 def _form(ctx: Any) -> str:  # noqa: ANN401
