@@ -39,6 +39,7 @@ SCALED_DOWN = {
     "streaming.auth.authorizer._KNOWN_DECISIONS": 4,
     "streaming.core.channels.catalog.SPARE_CHANGES": 4,
     "streaming.core.groups.records.KEPT_US": 10 * MINUTE_US,
+    "streaming.core.read.marks.LAST_BATCHES": 4,
     "streaming.core.tables.channels.MOST_DELETED": 4,
     "streaming.core.txn.coordinator.KEPT_US": MINUTE_US,
     "streaming.metadata.catalog.SAVE_AFTER_CHANGES": 4,
