@@ -11,6 +11,7 @@ from woodpecker.testing.internal.rig.run import TIED
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 @pytest.mark.timeout(900)
 def test_a_changelog_levels_off_and_keeps_its_newest_values():
     argv = TIED.command([sys.executable, "-m", "tests.costs.changelog"])
