@@ -28,6 +28,23 @@ def test_lost_metadata(shell: Shell) -> None:
     assert found.splitlines() == ["paid", "packed", "shipped"]
 
 
+def test_old_metadata_is_read_with_a_warning_only_as_earlier_manuals_say(shell: Shell) -> None:
+    shell.env["WOODPECKER_STORE"] = shell.text("/tmp/woodpecker-lost")
+    shell.run("""
+        woodpecker log create orders
+        echo paid | woodpecker append orders
+        mkdir /tmp/woodpecker-old && cp $WOODPECKER_STORE/metadata.sqlite* /tmp/woodpecker-old
+        echo shipped | woodpecker append orders
+        rm $WOODPECKER_STORE/metadata.sqlite* && cp /tmp/woodpecker-old/* $WOODPECKER_STORE
+    """)
+    rescue = "WOODPECKER_READ_ONLY=true woodpecker read orders"
+    warning, entry = shell.run(f"{rescue} 2>&1").splitlines()
+    assert "may be missing" in warning and "woodpecker repair" in warning
+    assert entry == "paid"
+    for refused in ("woodpecker read orders", f"{rescue} --follow"):
+        assert "older than the data" in shell.run(refused, code=14)
+
+
 @pytest.mark.slow
 def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
     def messages():

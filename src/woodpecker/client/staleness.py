@@ -8,6 +8,7 @@ seals, trims or alters a log, or opens a segment without closing one, a recent s
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import OrderedDict
 from contextlib import suppress
 
@@ -28,6 +29,8 @@ BUCKET_S = 2.0
 # A log that has been forgotten only costs another search.
 REMEMBERED_LOGS = 32_768
 
+_log = logging.getLogger("woodpecker.reader")
+
 
 @dataclass(slots=True, kw_only=True)
 class _Known:
@@ -41,9 +44,14 @@ class _Known:
 
 
 class StalenessGuard:
-    """Checks the manifests of one client. Every check raises StaleMetadata or a store's error."""
+    """Checks the manifests of one client. Every check raises StaleMetadata or a store's error.
+
+    Attributes:
+        only_warns: whether a check logs its error instead. Only a read-only client may set it.
+    """
 
     def __init__(self, env: Stores) -> None:
+        self.only_warns = False
         self._env = env
         self._known: OrderedDict[str, _Known] = OrderedDict()
 
@@ -181,13 +189,17 @@ class StalenessGuard:
         name, catalog = searched.name, self._env.catalog
         now = (await catalog.load_unchecked(name)).manifest
         evidence = staleness.first_unknown(now, searched.log_id, search.found)
-        if evidence is not None:
+        if evidence is None:
+            return
+        error = staleness.stale_error(
+            f"log {name!r}: {evidence}, but {catalog.store.url} does not know that",
+            where=evidence.where,
+        )
+        if not self.only_warns:
             known = self._of(name)
             known.is_suspect, known.checked_ms = True, None
-            raise staleness.stale_error(
-                f"log {name!r}: {evidence}, but {catalog.store.url} does not know that",
-                where=evidence.where,
-            )
+            raise error
+        _log.warning("the newest entries may be missing from %s", error)
 
     def _of(self, name: str) -> _Known:
         known = self._known.get(name)

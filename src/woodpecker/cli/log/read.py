@@ -110,6 +110,8 @@ def read(
     )
 
     async def work(client: Client) -> None:
+        # The manuals up to 0.3.0 rescue a log by reading it like this with old metadata.
+        client.environment.staleness.only_warns = bool(session.config["read_only"]) and not follow
         await copy_out(client, request, sys.stdout.buffer)
 
     session.with_client(work, reads=True)
