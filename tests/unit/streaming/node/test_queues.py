@@ -389,3 +389,21 @@ async def test_a_channel_has_a_limited_number_of_queues(monkeypatch):
         await open_queue(member, kept)
         await member.leader.queues.delete(VCID, deleted)
         await open_queue(member, "d")
+
+
+@pytest.mark.parametrize("name", [NAME, ""])
+@on_virtual_time
+async def test_a_leader_that_stops_during_a_listing_does_not_deny_its_queues(name, monkeypatch):
+    """A deletion would end without effect, and an added partition would not inherit the queue."""
+
+    async def prove_and_stop():
+        await prove()
+        member.leader.stop_admitting("the log moves")
+
+    async with a_channel() as (_, member, _):
+        await open_queue(member)
+        prove = member.leader.prove
+        monkeypatch.setattr(member.leader, "prove", prove_and_stop)
+        with pytest.raises(Refused) as caught:
+            await member.endpoint.call(requests.ListQueues(pchannel=P, vcid=VCID, name=name))
+        assert caught.value.refusal.kind is ErrorCode.MOVED

@@ -131,6 +131,11 @@ class Queues:
             self._running[key] = Queue(self._around, vcid, name, state)
         return self._running[key]
 
+    def check_serving(self) -> None:
+        """Raise MOVED if the leader has stopped, because ``find`` then misses queues that exist."""
+        if self._ended is not None:
+            raise Refused(self._ended)
+
     def names(self, vcid: int = 0) -> list[tuple[int, str]]:
         """Return the vcid and name of each queue of one channel, or of all if ``vcid`` is 0."""
         rows = self._leader.sequencer.fold.queues

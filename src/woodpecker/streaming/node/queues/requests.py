@@ -95,6 +95,7 @@ class QueueRequests:
             else:
                 report = self._report(queue)
             reports.append(replace(report, busiest_key=await queue.busiest_key()))
+        leader.queues.check_serving()
         return QueueReports(queues=reports)
 
     async def _create(self, request: CreateQueue) -> Queue:
