@@ -157,6 +157,8 @@ class AccessRecords:
 
         Makes the cluster's first secret, so that its processes know one another. Raises: as ``change``.
         """
+        # A member repeats its whole start if a later step cannot reach the store.
+        await self.stop()
         self._seen = await self._records.load(ACCESS)
         rules = self._seen.record or Rules()
         if not rules.secrets:

@@ -307,7 +307,8 @@ class StreamingNode:
     ) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
-        self._context.stamps.listeners.append(self._halt)
+        if self._halt not in self._context.stamps.listeners:
+            self._context.stamps.listeners.append(self._halt)
         record = await self._session.register(
             address=self.address,
             zone=self.zone,

@@ -24,3 +24,16 @@ async def test_a_secret_is_renewed_while_the_old_one_counts() -> None:
     (new,) = seen[-1]
     assert new != old
     assert seen == [(old,), (new, old), (new,)]
+
+
+@on_virtual_time
+async def test_a_repeated_start_leaves_no_poll_running_after_the_stop():
+    runtime, heard = VirtualRuntime(), []
+    store = MemoryMetadata(runtime, MemoryRecords(), name="m")
+    access = AccessRecords(StreamRecords(store, runtime), runtime)
+    await access.start(heard.append)
+    await access.start(heard.append)
+    await access.stop()
+    heard.clear()
+    await runtime.sleep_ms(2 * FOLLOW_MS)
+    assert not heard
