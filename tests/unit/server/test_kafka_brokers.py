@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 
+import pytest
 from tests.unit.streaming.node.kit import Cluster
-from tests.unit.streaming.test_wrong_clocks import service
+from tests.unit.streaming.test_wrong_clocks import service, state_of
 
-from woodpecker.kafka.backend.brokers import PATIENCE_MS, BrokerList
+from woodpecker.kafka.backend.brokers import FRESH_MS, NOTICE_MS, PATIENCE_MS, BrokerList
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -26,7 +27,7 @@ async def two_members():
     async with service(cluster, members=2) as (client, _), AsyncExitStack() as stack:
         await client.create_channel("events")
 
-        async def start(node):
+        async def start(node, *, waits=False):
             site = cluster.site()
             await site.client.open()
             records = StreamRecords(site.store, site.runtime)
@@ -34,6 +35,9 @@ async def two_members():
             await brokers.register([("", node, 9092)])
             brokers.start()
             stack.push_async_callback(brokers.close)
+            if waits:
+                (known,) = [one for one in (await state_of(client)).nodes if one.node == node]
+                await brokers.wait_until_listed(known.incarnation)
             return brokers
 
         yield start, may_look
@@ -65,3 +69,25 @@ async def test_a_refresh_that_hangs_delays_only_the_first_requests():
         for _ in range(5):
             assert await nodes_of(first) == ["m0"]
         assert clock() - began < 2 * PATIENCE_MS / 1000
+
+
+@on_virtual_time
+async def test_a_new_broker_waits_for_the_cached_lists_of_the_others():
+    async with two_members() as (start, _):
+        first = await start("m0")
+        assert await nodes_of(first) == ["m0"]
+        began = asyncio.get_running_loop().time()
+        await start("m1", waits=True)
+        assert asyncio.get_running_loop().time() - began < 2 * FRESH_MS / 1000
+        assert await nodes_of(first) == ["m0", "m1"]
+
+
+@on_virtual_time
+async def test_only_a_broker_among_others_waits_for_a_coordinator_and_not_forever():
+    async with two_members() as (start, _):
+        clock = asyncio.get_running_loop().time
+        for node, wait_ms in (("m0", 0), ("m1", NOTICE_MS + FRESH_MS)):
+            brokers = await start(node)
+            began = clock()
+            await brokers.wait_until_listed("an incarnation that is not known yet")
+            assert (clock() - began) * 1000 == pytest.approx(wait_ms, abs=100)

@@ -26,6 +26,9 @@ PATIENCE_MS = 1_000
 RETRY_MS = 5_000
 # A member publishes its addresses once, normally within this time after it has joined.
 STARTING_MS = 30_000
+# Where requests cost money, a coordinator looks for new members only every ten seconds.
+NOTICE_MS = 15_000
+POLL_MS = 20
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -60,6 +63,7 @@ class BrokerList:
         self._known = KafkaBrokers(cluster="")
         self._addresses: Sequence[tuple[str, str, int]] = ()
         self._alive = {node}
+        self._incarnations: set[str] = set()  # those that the coordinator takes for alive
         self._zones: dict[str, str] = {}
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
         self._looked_ms = float("-inf")
@@ -109,6 +113,21 @@ class BrokerList:
         """Start tracking which members are alive."""
         self._task = self._env.runtime.spawn(self._follow(), "kafka brokers")
         self._env.routing.watch(self._wanted.set)
+
+    async def wait_until_listed(self, incarnation: str) -> None:
+        """Wait until the other brokers name this one, so that it may accept clients.
+
+        They learn of it from the coordinator. There may be none, so this gives up after ``NOTICE_MS``.
+        """
+        if not any(one.addresses and one.node != self._node for one in self._known.brokers):
+            return
+        runtime = self._env.runtime
+        until_ms = runtime.monotonic_ms() + NOTICE_MS
+        while incarnation not in self._incarnations and runtime.monotonic_ms() < until_ms:
+            await self._wait_for_refresh()
+            await runtime.sleep_ms(POLL_MS)
+        # The others may still answer from a list that is this old.
+        await runtime.sleep_ms(FRESH_MS)
 
     async def close(self) -> None:
         """Stop the background refresh."""
@@ -190,6 +209,7 @@ class BrokerList:
             node.incarnation: known.get(node.incarnation, node.address in others) for node in alive
         }
         self._alive = {node.node for node in alive if not known[node.incarnation]} | {self._node}
+        self._incarnations = {node.incarnation for node in state.nodes if node.is_alive}
         now_ms = self._env.runtime.monotonic_ms()
         if new:
             self._joined_ms = now_ms

@@ -19,6 +19,7 @@ from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
 from woodpecker.rpc.tls import lasting_context, server_context
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.process import Process
 from woodpecker.server.roles.handover import hand_over
 from woodpecker.server.roles.streaming import StreamingRole
@@ -60,7 +61,7 @@ class KafkaRole:
         self.listeners: Sequence[Listener] = ()
 
     async def start(self, process: Process[Any]) -> None:
-        """Listen and serve Kafka clients.
+        """Listen, and serve Kafka clients once the other brokers name this one.
 
         Raises:
             Unavailable: a configured address is in use.
@@ -82,23 +83,34 @@ class KafkaRole:
             await self._streaming.withdraw_from_kafka(process)
             return
         self._server = server
+        await self._start_broker(process, server)
+
+    async def _start_broker(self, process: Process[Any], server: KafkaServer) -> None:
+        settings, parts, runtime = self.settings, process.parts, process.runtime
         member = self._streaming.member
         assert member is not None
-        assert member.node is not None
+        node = member.node
+        assert node is not None
         records = StreamRecords((await process.store()).environment.catalog.store, runtime)
         env = self._streaming.environment("kafka")
         env.routing.start()
         parts.push_async_callback(env.dialer.close)
         parts.push_async_callback(env.routing.close)
-        brokers = BrokerList(records, env, member.node.node, self._streaming.of_other_stores)
-        member.node.on_return(brokers.register_again)
+        brokers = BrokerList(records, env, node.node, self._streaming.of_other_stores)
+        node.on_return(brokers.register_again)
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()
         parts.push_async_callback(brokers.close)
         context = start_backend(parts, member, env, records, brokers, settings.broker)
         level = KnownLevel(records, runtime)
         await process.patiently(level.load)
-        await server.serve(replace(context, feature_level=level.get))
+
+        async def serve() -> None:
+            await brokers.wait_until_listed(node.incarnation)
+            await server.serve(replace(context, feature_level=level.get))
+
+        # Clients that connect meanwhile wait, whereas the journal and the workers start at once.
+        parts.push_async_callback(cancel_and_wait, runtime.spawn(serve(), "accept Kafka clients"))
         self._log_start(is_open=member.authorizer.is_open)
 
         async def leave() -> None:
