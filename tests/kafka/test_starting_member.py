@@ -22,7 +22,7 @@ async def ports_named_by(port):
 
 
 async def first_response_of(port, other):
-    """Keep asking the other member too, so that it always has a list in its cache."""
+    """Until the port is open, ask the other member too, so that it caches a list without it."""
     while True:
         await ports_named_by(other)
         with suppress(Unavailable):

@@ -15,7 +15,7 @@ from woodpecker.host.ports import free_port
 COUNT = 1_000_000
 
 
-# A page has 8 seconds, which is too little for this batch unless the server has a core to itself.
+# A page has 8 seconds, which can be too little for this batch on a busy machine.
 @pytest.mark.alone
 @pytest.mark.slow
 async def test_every_kind_of_page_shows_a_million_records(tmp_path):
