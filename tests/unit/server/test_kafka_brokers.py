@@ -83,7 +83,7 @@ async def test_a_new_broker_waits_for_the_cached_lists_of_the_others():
 
 
 @on_virtual_time
-async def test_only_a_broker_among_others_waits_for_a_coordinator_and_not_forever():
+async def test_only_a_broker_among_others_waits_for_a_coordinator_and_not_forever(caplog):
     async with two_members() as (start, _):
         clock = asyncio.get_running_loop().time
         for node, wait_ms in (("m0", 0), ("m1", NOTICE_MS + FRESH_MS)):
@@ -91,3 +91,4 @@ async def test_only_a_broker_among_others_waits_for_a_coordinator_and_not_foreve
             began = clock()
             await brokers.wait_until_listed("an incarnation that is not known yet")
             assert (clock() - began) * 1000 == pytest.approx(wait_ms, abs=100)
+            assert ("no coordinator has listed" in caplog.text) == bool(wait_ms)

@@ -126,6 +126,12 @@ class BrokerList:
         while incarnation not in self._incarnations and runtime.monotonic_ms() < until_ms:
             await self._wait_for_refresh()
             await runtime.sleep_ms(POLL_MS)
+        if incarnation not in self._incarnations:
+            _log.warning(
+                "no coordinator has listed this member in %.0f s, so it serves Kafka's clients "
+                "although the others may not name it. Check the cluster with `woodpecker status`",
+                NOTICE_MS / 1000,
+            )
         # The others may still answer from a list that is this old.
         await runtime.sleep_ms(FRESH_MS)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import ssl
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -12,7 +12,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
-from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
@@ -52,6 +52,7 @@ class KafkaRole:
 
     Attributes:
         listeners: the listeners with their actual ports. Empty if it is not listening.
+        waits_for: the reason why it does not accept clients yet, or "".
     """
 
     def __init__(self, settings: KafkaSettings, streaming: StreamingRole) -> None:
@@ -59,6 +60,7 @@ class KafkaRole:
         self._streaming = streaming
         self._server: KafkaServer | None = None
         self.listeners: Sequence[Listener] = ()
+        self.waits_for = ""
 
     async def start(self, process: Process[Any]) -> None:
         """Listen, and serve Kafka clients once the other brokers name this one.
@@ -109,9 +111,8 @@ class KafkaRole:
             await brokers.wait_until_listed(node.incarnation)
             await server.serve(replace(context, feature_level=level.get))
 
-        # Clients that connect meanwhile wait, whereas the journal and the workers start at once.
-        parts.push_async_callback(cancel_and_wait, runtime.spawn(serve(), "accept Kafka clients"))
-        self._log_start(is_open=member.authorizer.is_open)
+        self._start_serving(process, serve)
+        self._warn_if_unprotected(is_open=member.authorizer.is_open)
 
         async def leave() -> None:
             is_planned = server.connections and process.error is None
@@ -121,9 +122,28 @@ class KafkaRole:
 
         parts.push_async_callback(leave)
 
-    def _log_start(self, *, is_open: bool) -> None:
+    def _start_serving(self, process: Process[Any], serve: Callable[[], Awaitable[None]]) -> None:
+        """Run ``serve`` in the background, so that the journal and the workers start at once.
+
+        Meanwhile, the process is not ready, and clients that connect wait.
+        """
+
+        async def run() -> None:
+            try:
+                await serve()
+            except (OSError, WoodpeckerError) as error:
+                why = f"Kafka's clients cannot be served at {self.address}: {error}"
+                process.fail(Unavailable(f"{why}. Check that address, and start again"))
+                return
+            self.waits_for = ""
+            _log.info("Kafka's clients are served at %s", self.address)
+
+        self.waits_for = "the other members do not name this one to Kafka's clients yet"
+        starting = process.runtime.spawn(run(), "accept Kafka clients")
+        process.parts.push_async_callback(cancel_and_wait, starting)
+
+    def _warn_if_unprotected(self, *, is_open: bool) -> None:
         settings = self.settings
-        _log.info("Kafka's clients are served at %s", self.address)
         others_ask = settings.access.tls_ca is not None and settings.access.asks_certificates
         if others_ask and not settings.asks_certificates and is_open:
             _log.warning(NO_CERTIFICATES, self.address)
@@ -158,11 +178,6 @@ class KafkaRole:
         """The ``bootstrap.servers`` value for clients, or "" if Kafka is not served."""
         told = [(f"[{host}]" if ":" in host else host, port) for _, host, port in self._addresses()]
         return ",".join(f"{host}:{port}" for host, port in told)
-
-    @property
-    def waits_for(self) -> str:
-        """Always "", because this role is ready when the node is."""
-        return ""
 
     def status(self) -> dict[str, Any]:
         """Return the advertised address and the number of connections."""
