@@ -41,8 +41,13 @@ async def cut_and_repair(bucket):
         await asyncio.sleep(0.01)
         assert newcomer.is_closed
         cluster.network.release(well, sick)
-        await asyncio.sleep(60)
-        assert await hosts_from(staying) == await hosts_from(connect(sick)) == set(NAMES)
+        # From the first connection that it accepts, the others must name it despite their caches.
+        async with asyncio.timeout(60):
+            while newcomer.is_closed:
+                await hosts_from(staying)
+                newcomer = connect(sick)
+                await asyncio.sleep(0.01)
+        assert await hosts_from(staying) == await hosts_from(newcomer) == set(NAMES)
         for server in servers.values():
             await server.close()
 
