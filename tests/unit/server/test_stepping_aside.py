@@ -48,6 +48,8 @@ async def cut_and_repair(bucket):
                 newcomer = connect(sick)
                 await asyncio.sleep(0.01)
         assert await hosts_from(staying) == await hosts_from(newcomer) == set(NAMES)
+        await asyncio.sleep(60)
+        assert await hosts_from(staying) == await hosts_from(connect(sick)) == set(NAMES)
         for server in servers.values():
             await server.close()
 
