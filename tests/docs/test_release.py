@@ -1,6 +1,7 @@
 """The steps of the release workflow that need neither GitHub nor Docker."""
 
 import os
+import shutil
 import subprocess
 import sys
 
@@ -13,13 +14,13 @@ from woodpecker import __version__
 WORKFLOW = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
 
 
-def build(tag, directory):
+def build(tag, directory, checkout=ROOT):
     """Run the workflow's own line, with another directory for the result."""
     lines = [step.get("run", "") for step in WORKFLOW["jobs"]["package"]["steps"]]
     (line,) = [line for line in lines if line.endswith(" dist")]
     env = os.environ | {"GITHUB_REF_NAME": tag, "PYTHON": sys.executable, "DIST": str(directory)}
     argv = ["bash", "-c", line.removesuffix("dist") + '"$DIST"']
-    return subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    return subprocess.run(argv, cwd=checkout, env=env, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.integration
@@ -39,10 +40,22 @@ def test_files_of_an_earlier_build_are_refused(tmp_path):
     assert "is not empty" in done.stderr
 
 
+@pytest.fixture
+def used_checkout(tmp_path_factory):
+    """A checkout whose cache has a link that leads back to the source, as Wine's drive Z: does."""
+    checkout = tmp_path_factory.mktemp("checkout")
+    for name in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines():
+        (checkout / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, checkout / name)
+    (checkout / ".cache").mkdir()
+    (checkout / ".cache/link").symlink_to(checkout / "src")
+    return checkout
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_package_is_built_and_checked(tmp_path):
-    done = build(f"v{__version__}", tmp_path)
+def test_the_package_is_built_and_checked(used_checkout, tmp_path):
+    done = build(f"v{__version__}", tmp_path, used_checkout)
     assert done.returncode == 0, done.stdout + done.stderr
     assert {path.name for path in tmp_path.iterdir()} == {
         f"woodpecker_wal-{__version__}.tar.gz",
