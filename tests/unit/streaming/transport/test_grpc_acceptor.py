@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+import tomllib
 from contextlib import asynccontextmanager
 
 import grpc
+from tests.docs.pages import ROOT
 
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.transport.grpc_acceptor import make_server
+from woodpecker.streaming.transport.grpc_acceptor import NEWEST_KNOWN, make_server
 
 CROWD = 100
 
@@ -55,3 +57,12 @@ async def test_stopping_ends_the_calls_that_have_not_begun():
         errors = await asyncio.to_thread(lambda: [call.exception(30) for call in calls])
         assert any(errors)
         await asyncio.gather(*asyncio.all_tasks() - before, return_exceptions=True)
+
+
+def test_pip_installs_only_versions_of_grpc_that_the_acceptor_knows():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    (wanted,) = [
+        one for one in project["optional-dependencies"]["grpc"] if one.startswith("grpcio>")
+    ]
+    major, minor = NEWEST_KNOWN
+    assert wanted.endswith(f",<{major}.{minor + 1}")
