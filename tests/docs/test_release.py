@@ -45,8 +45,10 @@ def used_checkout(tmp_path_factory):
     """A checkout whose cache has a link that leads back to the source, as Wine's drive Z: does."""
     checkout = tmp_path_factory.mktemp("checkout")
     for name in subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines():
-        (checkout / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, checkout / name)
+        # Git lists a deleted file until its deletion is staged.
+        if (ROOT / name).exists():
+            (checkout / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, checkout / name)
     (checkout / ".cache").mkdir()
     (checkout / ".cache/link").symlink_to(checkout / "src")
     return checkout
