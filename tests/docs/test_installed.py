@@ -11,7 +11,7 @@ from woodpecker import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PACKAGE = "woodpecker-wal[grpc,kafka]"
-VERSIONS = {"e1653240": "0.2.0", "e1953cc0": "0.2.0", "06ecce13": "0.3.0"}
+VERSIONS = {"e1653240": "0.2.0", "e1953cc0": "0.2.0", "06ecce13": "0.3.0", "c91a35ef": "0.4.0"}
 
 
 def git_url(revision):
@@ -22,7 +22,14 @@ def git_url(revision):
 
 @pytest.mark.parametrize(
     ("form", "release"),
-    [("wheel", "e1653240"), ("git", "e1953cc0"), ("git", "06ecce13"), ("wheel", "06ecce13")],
+    [
+        ("wheel", "e1653240"),
+        ("git", "e1953cc0"),
+        ("git", "06ecce13"),
+        ("wheel", "06ecce13"),
+        ("git", "c91a35ef"),
+        ("wheel", "c91a35ef"),
+    ],
 )
 def test_the_installed_package(form, release, seaweed, shell):
     venv = shell.directory / "venv"

@@ -12,7 +12,14 @@ from confluent_kafka.admin import AdminClient
 from woodpecker.testing.internal.rig.run import TIED
 
 # The feature level of each release that has every client of the load.
-RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6, "e1953cc0": 7, "06ecce13": 8}
+RELEASES = {
+    "27bd2caa": 4,
+    "6b252928": 5,
+    "e1653240": 6,
+    "e1953cc0": 7,
+    "06ecce13": 8,
+    "c91a35ef": 9,
+}
 *_, NEWEST = RELEASES
 # Even a short run compacts, but the background work is too rare to reveal a fault to a member.
 UNHURRIED = {"archive_interval_ms": 15_000, "archive_min_age_ms": 2000, "checkpoint_age_ms": 15_000}

@@ -21,6 +21,7 @@ RECORDS = {
     "e1653240": "interface-e1653240.json",  # 0.2.0
     "e1953cc0": "interface-e1953cc0.json",
     "06ecce13": "interface-06ecce13.json",  # 0.3.0
+    "c91a35ef": "interface-c91a35ef.json",  # 0.4.0
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 

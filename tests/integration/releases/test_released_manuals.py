@@ -51,6 +51,10 @@ RELEASES = {
         "docs/test_readme_on_a_bucket.py",
     ],
 }
+# 0.4.0 moved the tests of Iceberg.
+RELEASES["c91a35ef"] = [
+    one.replace("iceberg/", "integration/iceberg/") for one in RELEASES["06ecce13"]
+]
 
 
 @pytest.mark.slow
@@ -61,11 +65,12 @@ def test_the_examples_of_an_earlier_manual(release, tmp_path):
     unpack(release, tree, ".", ":(exclude)src")
     (tree / "src").symlink_to(SRC)
     # This test of 0.2.0 forbids new JSON fields, although only the old ones are promised.
-    strict = tree / "tests/iceberg/test_sink_changes.py"
+    [strict] = tree.glob("tests/**/test_sink_changes.py")
     strict.write_bytes(strict.read_bytes().replace(b"found.keys() == {", b"found.keys() >= {"))
     # This one forbids warnings, and reading with old metadata now gives one.
     quiet = tree / "tests/docs/test_recovery.py"
-    quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
+    if release != "c91a35ef":
+        quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
     options = [f"--tier={tier}" for tier in ("fast", "integration", "deep", "slow")]
     options += ["-v", "--tb=short", f"--basetemp={tmp_path / 'tmp'}", f"--junitxml={report}"]
     with (output := tmp_path / "output.txt").open("wb") as file:
