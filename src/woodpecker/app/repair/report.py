@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import field
 
+from woodpecker.core.recovery_holds import RecoveryHold
 from woodpecker.lazy_dataclasses import dataclass
 
 
@@ -14,9 +15,11 @@ class Findings:
     changes: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
+    holds: list[RecoveryHold] = field(default_factory=list)
 
     def add(self, other: Findings) -> None:
         """Append the findings of another step."""
         self.changes += other.changes
         self.unknown += other.unknown
         self.problems += other.problems
+        self.holds += other.holds

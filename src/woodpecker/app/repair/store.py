@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.app.repair.finding import OldLog, all_manifests, find_old_logs, generated_name
+from woodpecker.app.repair.holds import find_holds
 from woodpecker.app.repair.log_plan import LogPlan, plan_log
 from woodpecker.app.repair.rebuilding import Rebuilding, fence_empty_end
 from woodpecker.app.repair.replicas import relist_snapshots
@@ -68,6 +69,7 @@ async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairP
             f"{env.catalog.store.url} becomes the store's metadata. It is empty, so check that URL "
             "first: a store must never be used with two sets of metadata"
         )
+    findings.holds = await find_holds(env)
     return RepairPlan(logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss)
 
 
@@ -93,6 +95,7 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     # LogStore nodes need the marker to start, so it is also written if something is left to do.
     if await restore_marker(env.places.objects(""), env.catalog.store):
         findings.changes.append(f"{env.catalog.store.url} is now the store's metadata")
+    findings.holds = await find_holds(env)
     return _with_unknown(findings)
 
 

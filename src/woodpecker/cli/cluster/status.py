@@ -327,6 +327,7 @@ def _facts(
             {"level": need.level, "text": need.text, "command": need.command} for need in needs
         ],
         "last_backup_at_ms": backup_ms,
+        "holds": [asdict(hold) for hold in survey.holds],
     }
 
 
@@ -352,6 +353,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
         return [
             *(old or ["No service runs on this store: start one with `woodpecker up`."]),
             *backup,
+            *need_lines(found["holds"]),
         ]
     count = members_text(members)
     modes = " and ".join(found["modes"])

@@ -78,6 +78,7 @@ def _show(session: Session, title: str, findings: Findings, *, known: list[str])
         (title, findings.changes),
         ("The repair cannot know", [line for line in findings.unknown if line not in known]),
         ("Problems", findings.problems),
+        ("On hold", [f"{hold.text}  {hold.command}" for hold in findings.holds]),
     ):
         if lines:
             print(f"{heading}:", *lines, sep="\n  - ", flush=True)

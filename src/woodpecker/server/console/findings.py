@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from woodpecker.core.durability import writable_journals
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord as JournalRecord
+from woodpecker.core.recovery_holds import RecoveryHold
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.server.console.answers import Need
 from woodpecker.server.console.attention import NOTICE, PROBLEM, by_level, mode_needs, needs_of
@@ -30,6 +31,7 @@ class Survey:
     open_ports: Sequence[Need] = ()
     rules: Rules | None = None
     token_prefixes: set[str] | None = None
+    holds: Sequence[RecoveryHold] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +65,7 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     found += silent_journals(unreachable, seen.now_ms, PROBLEM)
     if survey.stop_reason:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
+    found += [Need(level=PROBLEM, text=one.text, command=one.command) for one in survey.holds]
     found += [*seen.gaps, *seen.of_mirrors, *survey.open_ports]
     if seen.backup_ms == 0:
         found.append(

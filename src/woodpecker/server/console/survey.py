@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from woodpecker.app.dialing import access_of
+from woodpecker.app.repair.holds import find_holds
 from woodpecker.client.client import Client
 from woodpecker.errors import WoodpeckerError
 from woodpecker.rpc.credentials import Access
@@ -39,6 +40,7 @@ async def survey(
         # With users, each probe would appear in the audit trail as a failed login.
         open_ports=await open_ports(store, access, to_probe) if to_probe and rules.is_open else (),
         rules=rules,
+        holds=await find_holds(store.environment),
         token_prefixes=own_prefixes if published is None else published,
     )
 

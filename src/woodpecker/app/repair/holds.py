@@ -1,0 +1,16 @@
+"""Lists the holds that repairs have left on a store."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from woodpecker.client.environment import Environment
+from woodpecker.core.recovery_holds import RecoveryHold
+
+# An open console calls these twice a minute, so each must be cheap while nothing is on hold.
+FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = ()
+
+
+async def find_holds(env: Environment) -> list[RecoveryHold]:
+    """Return the holds that are in force, and write nothing. Raises: Unavailable, Corrupt."""
+    return [hold for find in FINDERS for hold in await find(env)]
