@@ -16,7 +16,7 @@ async def create_continuation(
 
     It looks like a log that was trimmed up to there, and does not refer to the parent.
 
-    Raises: AlreadyExists, Unavailable, OutcomeUnknown.
+    Raises: AlreadyExists, NotFound (it was deleted meanwhile), Unavailable, OutcomeUnknown.
     """
     manifest = Manifest(
         name=name,

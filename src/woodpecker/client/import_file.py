@@ -70,7 +70,8 @@ async def import_log(
         path: made by ``export_log``.
     Raises:
         AlreadyExists: a log of that name is there. Corrupt(where=): the file is damaged; nothing
-        was made. InvalidRequest: no such file, or a newer format. Unavailable, OutcomeUnknown.
+        was made. InvalidRequest: no such file, or a newer format. NotFound: the log was deleted
+        during the import. Unavailable, OutcomeUnknown.
     Cancellation: nothing appears; what was written is removed now, or by ``gc`` after a kill.
     """
     check_name(name)
@@ -99,7 +100,10 @@ async def import_frames(
         await env.catalog.change(name, ImportLog(log_id=log_id, manifest=full))
     except BaseException:
         with contextlib.suppress(WoodpeckerError):
-            await delete_log(env, name, force=True, log_id=log_id)
+            # The last step may have taken effect, and a writer may have opened the log since.
+            found = (await env.catalog.load(name)).manifest
+            if found is not None and found.epoch <= new.epoch:
+                await delete_log(env, name, force=True, log_id=log_id)
         raise
     await note_import(env, full)
     await _warn_without_nodes(env, new)

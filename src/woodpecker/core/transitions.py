@@ -14,6 +14,8 @@ Every change of a log's metadata is one of these, written by one compare-and-swa
   hole.
 - [L4] Only the CAS that closes a segment makes its end E final. Two openers may find different
   ends, and each is valid until one of them is recorded.
+- [L50] The id of a deleted log is never installed again. Garbage collection and the LogStore nodes
+  delete everything under the id of a grave.
 - Background commands never change the epoch or the OPEN segment, so they cannot disturb a writer.
 - If the response to a CAS was lost, ``took_effect`` decides from the manifest's content, never from
   its version.
@@ -54,6 +56,11 @@ Answer = Manifest | Refusal
 
 def apply(manifest: Manifest | None, command: Command) -> Answer:
     """Carry out one command on the state read; the answer is the whole new state, or a refusal."""
+    if isinstance(command, CreateLog | ImportLog) and _has_grave(manifest, command.log_id):
+        return Refusal(
+            why=RefusalReason.NOT_FOUND,
+            detail="it was deleted while it was being created; repeat the call if you still need it",
+        )
     if (install := _INSTALLS.get(type(command))) is not None:
         return install(manifest, command)
     if manifest is None:
@@ -90,6 +97,13 @@ def _is_created(manifest: Manifest, command: CreateLog) -> bool:
     return manifest.log_id == command.log_id
 
 
+def _is_imported(manifest: Manifest, command: ImportLog) -> bool:
+    # An import writes twice, and only its reservation is marked as being deleted.
+    if command.manifest.deleting:
+        return _is_reserved(manifest, command.manifest)
+    return manifest.log_id == command.log_id and not manifest.deleting
+
+
 def _is_repaired(manifest: Manifest, command: RepairLog) -> bool:
     return manifest.token == command.manifest.token
 
@@ -116,11 +130,17 @@ def _is_closed_as_told(manifest: Manifest, command: CloseSegment) -> bool:
 
 
 def _is_buried(manifest: Manifest, command: BuryLog) -> bool:
-    return any(grave.log_id == command.owner.log_id for grave in manifest.graves)
+    return _has_grave(manifest, command.owner.log_id)
+
+
+def _has_grave(manifest: Manifest | None, log_id: str) -> bool:
+    return manifest is not None and any(grave.log_id == log_id for grave in manifest.graves)
 
 
 def check(manifest: Manifest) -> str | None:
     """Describe the first broken invariant, or return None. Tests, verify and the checker use it."""
+    if not manifest.is_tombstone and _has_grave(manifest, manifest.log_id):
+        return "the log has the id of a deleted one, so garbage collection deletes its data"
     previous: Segment | None = None
     for segment in manifest.segments:
         is_open = segment.state is State.OPEN
@@ -510,6 +530,7 @@ _RULES: dict[type[Any], Callable[[Manifest, Any], Answer]] = {
 
 _EFFECTS: dict[type[Any], Callable[[Manifest, Any], bool]] = {
     CreateLog: _is_created,
+    ImportLog: _is_imported,
     RepairLog: _is_repaired,
     OpenWriter: _is_opened,
     OpenSegment: _is_segment_open,

@@ -7,7 +7,7 @@ from functools import partial
 
 from woodpecker.core import transitions
 from woodpecker.core.collect import SealedItem
-from woodpecker.core.commands import CloseSegment, Command, Ownership, TrimLog
+from woodpecker.core.commands import CloseSegment, Command, ImportLog, Ownership, TrimLog
 from woodpecker.core.manifest import Manifest
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.manifest.model import ManifestModel
@@ -40,6 +40,13 @@ def uses_ids_twice(manifest: Manifest | None, command: Command) -> Answer:
     if is_dropped and isinstance(after, Manifest):
         return replace(after, next_segment_id=command.segment_id)  # type: ignore[union-attr]
     return after
+
+
+def ignores_graves(manifest: Manifest | None, command: Command) -> Answer:
+    """An import installs its log even if that was deleted meanwhile."""
+    if isinstance(command, ImportLog) and manifest is not None and manifest.is_tombstone:
+        return replace(command.manifest, graves=manifest.graves)
+    return transitions.apply(manifest, command)
 
 
 def trims_anything(manifest: Manifest | None, command: Command) -> Answer:
@@ -75,6 +82,7 @@ def is_sealed(manifest: Manifest, segment_id: int) -> bool:
 
 
 BOTH_FORMS = Setup(cast=("writer", "sealer", "indexer", "block deleter", "old block deleter"))
+IMPORTED = Setup(cast=("deleter", "importer", "deleter"))
 
 WORLDS = (
     _world("writer", "writer", blocks=1, segments=2),
@@ -83,6 +91,7 @@ WORLDS = (
     _world("writer", "sealer", "sealer", "collector"),
     _world(*BOTH_FORMS.cast, "collector"),
     _world("writer", "deleter", "creator"),
+    _world(*IMPORTED.cast),
     _world("writer", "writer", "writer", is_large=True),
     _world("writer", "deleter", "creator", "writer", is_large=True),
     _world("writer", "writer", "sealer", "collector", is_large=True),
@@ -97,6 +106,7 @@ MUTANTS = (
     _mutant("the token is the host's name", PAIR, "48 states", token=lambda _: "host"),
     _mutant("the epoch alone makes the owner", REBORN, "6", apply=owned_by_epoch),
     _mutant("deletion removes the record", REBORN, "22", deletion_removes_the_record=True),
+    _mutant("a deleted log returns", IMPORTED, apply=ignores_graves),
     _mutant("an id is used twice", PAIR, "109 states", apply=uses_ids_twice),
     _mutant("an empty segment is dropped without a fence", PAIR, fences_empty_segments=False),
     _mutant("a CAS without an answer counts as not applied", PAIR, took_effect=never_took_effect),

@@ -18,6 +18,7 @@ from woodpecker.core.commands import (
     Command,
     CreateLog,
     DropSegments,
+    ImportLog,
     OpenSegment,
     OpenWriter,
     Refusal,
@@ -215,7 +216,7 @@ class ManifestModel(Model[World]):
             yield from self._deletes(world, index, actor, who)
         elif part == "collector":
             yield from self._collects(world, index, actor, who)
-        elif part == "creator":
+        elif part in ("creator", "importer"):
             yield from self._creates(world, index, actor, who)
         elif actor.at == "start" and world.manifest is not None:
             manifest = self._values.manifests[world.manifest]
@@ -359,8 +360,13 @@ class ManifestModel(Model[World]):
     def _creates(self, world: World, index: int, actor: Actor, who: str) -> Iterator[Move]:
         now = None if world.manifest is None else self._values.manifests[world.manifest]
         if actor.at == "start" and (now is None or now.is_tombstone):
-            command = CreateLog(name=NAME, log_id="L1", now_ms=0, options=Options(), attributes={})
-            yield f"{who} creates the log anew", self._begin(world, index, actor, command, ENDED)
+            new = Manifest(name=NAME, log_id="L1", created_at_ms=0)
+            command = (
+                ImportLog(log_id="L1", manifest=new)
+                if self._setup.cast[index] == "importer"
+                else CreateLog(name=NAME, log_id="L1", now_ms=0, options=Options(), attributes={})
+            )
+            yield f"{who} creates the log again", self._begin(world, index, actor, command, ENDED)
 
     def _seals(
         self, world: World, index: int, actor: Actor, who: str, manifest: Manifest
