@@ -14,6 +14,7 @@ WAITING_JOBS ?= $(CORES)
 # Few of the installed modules are ever imported, so they are compiled only then.
 PINS ?= -c constraints-dev.txt --no-compile
 KILLS ?= 500
+MINUTES ?= 20
 ARGS ?=
 # Many images set this. Each process that a test starts would then compile Woodpecker again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -30,7 +31,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
 .PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short
-.PHONY: servers installed sim kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
+.PHONY: servers installed sim hunt kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -49,7 +50,8 @@ help:
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
 	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
 	@echo 'make counts     fail if a small request costs 15% more bytecodes than when last measured'
-	@echo 'make sim        run the four fault simulators with the seeds of this source'
+	@echo 'make sim        run the four fault simulators with the seeds of CI'
+	@echo 'make hunt       look for new bugs with fresh seeds and slow tests (MINUTES=20)'
 	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
@@ -130,6 +132,9 @@ installed: $(DEV)
 
 sim: $(DEV)
 	@$(BIN)/python -m tests.simulation --jobs $(CORES)
+
+hunt: $(DEV)
+	@$(BIN)/python -m tests.hunt $(MINUTES)
 
 FAULTS := $(BIN)/python -m tests.faults
 

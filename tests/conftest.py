@@ -32,6 +32,7 @@ pytest_plugins = [
     "tests.seeds",
     "tests.tiers",
     "tests.release",
+    "tests.hunt",
     "woodpecker.testing.kafka_plugin",
     "woodpecker.testing.pytest_plugin",
 ]
@@ -49,6 +50,8 @@ hypothesis.settings.register_profile(
     "untimed",
     parent=hypothesis.settings.default,
     deadline=None,
+    # Only a hunt tries new examples.
+    derandomize="FIRST_SEED" not in os.environ,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile("untimed")

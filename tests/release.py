@@ -1,8 +1,8 @@
 """Runs the release suite, which is the slow tier, in as many parts as it takes.
 
 ``pytest --release`` notes each outcome in ``release_journal.jsonl``, and leaves out the tests that
-have passed. A change to ``src`` discards those outcomes, whereas a repaired test or page does not.
-To resume on another machine, commit the journal.
+have passed. A later fix discards nothing: the record lists each commit that has changed ``src``
+since the suite began. To resume on another machine, commit the journal.
 
 Paths and ``-k`` choose a part. A run with several workers is a part too, because it leaves out the
 tests that are marked ``alone``. Once a run without such a choice has passed, it replaces the journal
@@ -25,16 +25,15 @@ CHOICES = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_g
 
 
 class Journal:
-    """The outcomes of all attempts at one tree of ``src``, one line for each."""
+    """The commit at which the suite began, and one line for each attempt at a test."""
 
-    def __init__(self, root, tree):
-        self.tree = tree
+    def __init__(self, root):
+        self.root = root
         self.path = root / JOURNAL_FILE
 
     def begin(self):
-        """Discard the outcomes of any other tree."""
-        if not self.path.exists() or not self.path.read_text().startswith(f'"{self.tree}"'):
-            self.path.write_text(json.dumps(self.tree))
+        if not self.path.exists():
+            self.path.write_text(json.dumps(_git(self.root, "rev-parse", "HEAD")))
 
     def note(self, **entry):
         # The line break comes first, so that a line which a crash has torn stays alone.
@@ -60,9 +59,12 @@ class Journal:
             "Failed as expected": self.tests("xfailed"),
             "Did not pass, and no longer has this name": (failed | skipped) - passed,
         }
+        commit = json.loads(self.path.read_text().partition("\n")[0])
+        fixes = _git(self.root, "log", "--reverse", "--format=%h %s", f"{commit}..", "--", "src")
         lines = [
-            f"The release suite last passed whole with the tree {self.tree} as src.",
+            f"The release suite last passed in a run that began at commit {commit}.",
             f"It had {len(passed)} tests, and took {minutes:.0f} minutes.",
+            *(f"Later fix: {fix}" for fix in fixes.splitlines()),
             *(f"{remark}: {test}" for remark, tests in remarks.items() for test in sorted(tests)),
         ]
         return "\n".join(lines) + "\n"
@@ -125,7 +127,7 @@ def pytest_configure(config):
     if changed := _git(root, "status", "-s", "--", ".", f":!{RECORD}", f":!{JOURNAL_FILE}"):
         raise pytest.UsageError(f"--release tests a commit, so commit these first:\n{changed}")
     options.tier = ["slow"]
-    config.stash[JOURNAL] = journal = Journal(root, _git(root, "rev-parse", "HEAD:src"))
+    config.stash[JOURNAL] = journal = Journal(root)
     if not hasattr(config, "workerinput"):
         journal.begin()
         is_part = any(getattr(options, name, None) for name in (*CHOICES, "numprocesses"))

@@ -1,26 +1,17 @@
-"""Gives each state of the source its own seeds, so that randomized tests keep trying new cases.
+"""The seeds of randomized tests. CI always uses the same ones, and ``make hunt`` tries others.
 
-The seeds are consecutive, and begin at a number that is computed from the files in ``src``.
-Rewording a commit, or changing a test, therefore changes nothing. ``FIRST_SEED`` overrides that
-number, and ``python -m tests.seeds`` prints it.
+Seeds are consecutive. ``FIRST_SEED`` sets the first one, and ``python -m tests.seeds`` prints it.
 
-A randomized test takes its parameters from ``seeds(new, fast=0)``. The ``fast`` seeds are fixed, so
-``make test`` is repeatable. The ``new`` ones run in the deep tier. Such a test must pass for every
-seed, so use fixed seeds to assert that some run reached a case.
-
-Where the cases of a costly test differ only in a variant, such as the older release or the client,
-CI draws some with ``drawn``, and leaves the others to the release suite.
+A randomized test takes its parameters from ``seeds``. It must pass for every seed, so use literal
+seeds to assert that some run reached a case.
 """
 
 from __future__ import annotations
 
-import functools
 import os
-import random
 import shlex
 import sys
-import zlib
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -28,70 +19,30 @@ import pytest
 ROOT = Path(__file__).parent.parent
 # Servers inherit it, and they refuse unknown variables that begin with WOODPECKER_.
 VARIABLE = "FIRST_SEED"
-SOURCES = {".py", ".proto", ".json", ".js", ".css", ".html"}
+# The fast tier uses the seeds from 0 on.
+FIRST_IN_CI = 1000
 
 
-def choose_first_seed(root: Path) -> int:
-    if chosen := os.environ.get(VARIABLE):
-        if not chosen.isdecimal():
-            sys.exit(f"{VARIABLE} must be a whole number, not {chosen!r}")
-        return int(chosen)
-    # Other files, such as bytecode and an editor's backups, differ between clones.
-    files = {
-        path.relative_to(root).as_posix(): path
-        for path in (root / "src").rglob("*")
-        if path.suffix in SOURCES
-    }
-    checksum = 0
-    for name, path in sorted(files.items()):
-        checksum = zlib.crc32(name.encode() + path.read_bytes(), checksum)
-    return checksum
-
-
-@functools.cache
 def first_seed() -> int:
-    return choose_first_seed(ROOT)
+    chosen = os.environ.get(VARIABLE) or str(FIRST_IN_CI)
+    if not chosen.isdecimal():
+        sys.exit(f"{VARIABLE} must be a whole number, not {chosen!r}")
+    return int(chosen)
 
 
-def seeds(new: int, *, fast: int = 0, slow: int = 0) -> list[object]:
-    """Parameters for a randomized test: ``fast`` fixed seeds, and ``new`` seeds of this source.
+def seeds(deep: int, *, fast: int = 0, slow: int = 0) -> list[object]:
+    """Parameters for a randomized test, with so many seeds in each of these tiers.
 
-    The new ones belong to the deep tier, so a change of the source does not change what ``make test`` runs.
-    The release suite runs ``slow`` further ones. A case is named after its position, which is
-    the same in every commit.
+    ``FIRST_SEED`` changes all but the fast ones. A case is named after its position.
     """
     marks = [pytest.mark.deep, pytest.mark.new_seeds]
-    marked = enumerate([marks] * new + [[*marks, pytest.mark.slow]] * slow)
+    marked = enumerate([marks] * deep + [[*marks, pytest.mark.slow]] * slow)
     chosen = (pytest.param(first_seed() + n, id=str(fast + n), marks=own) for n, own in marked)
     return [*range(fast), *chosen]
 
 
-def chance() -> random.Random:
-    """Returns the same random numbers to every worker, and others after a change of the source."""
-    return random.Random(first_seed())
-
-
-def drawn(count: int, cases: Iterable[object]) -> list[object]:
-    """Parameters for a costly test. CI runs ``count`` of them, and the release suite the others."""
-    cases = list(cases)
-    return in_ci(chance().sample(cases, count), cases)
-
-
-def in_ci(chosen: list[object], cases: Iterable[object]) -> list[object]:
-    """Parameters that leave all cases but the chosen ones to the release suite."""
-    return [
-        pytest.param(
-            *(case if isinstance(case, tuple) else [case]),
-            marks=() if case in chosen else pytest.mark.slow,
-        )
-        for case in cases
-    ]
-
-
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "new_seeds: depends on the seeds of this source")
-    # Workers inherit the variable, so they agree even if somebody edits the source during the run.
-    os.environ[VARIABLE] = str(first_seed())
+    config.addinivalue_line("markers", "new_seeds: gets other seeds in each hunt")
 
 
 def pytest_report_header() -> str:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import os
 import subprocess
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
@@ -57,6 +57,23 @@ def size(short: T, *, full: T) -> T:
     return full if is_full_size() else short
 
 
+def in_ci(chosen: list[object], cases: Iterable[object]) -> list[object]:
+    """Parameters for a costly test, of which all but the chosen cases are slow."""
+    return [
+        pytest.param(
+            *(case if isinstance(case, tuple) else [case]),
+            marks=() if case in chosen else pytest.mark.slow,
+        )
+        for case in cases
+    ]
+
+
+def first_in_ci(count: int, cases: Iterable[object]) -> list[object]:
+    """Parameters for a costly test, of which all but the first cases are slow."""
+    cases = list(cases)
+    return in_ci(cases[:count], cases)
+
+
 @functools.cache
 def tier_of_path(path: Path) -> str:
     found = (tier for folder, tier in FOLDERS.items() if path.is_relative_to(ROOT / folder))
@@ -67,7 +84,7 @@ def tier_of_path(path: Path) -> str:
 def tiers_in(file: Path) -> set[str]:
     """Returns the tiers that a file's tests can belong to, without importing it."""
     text = file.read_text(encoding="utf-8").replace("seeds(", "mark.deep")
-    for sign in ("drawn(", "in_ci(", ", slow="):
+    for sign in ("in_ci(", ", slow="):
         text = text.replace(sign, "mark.slow")
     return {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
 

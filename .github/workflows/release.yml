@@ -35,26 +35,9 @@ jobs:
       matrix:
         # Without steps, the script runs those of CI.
         steps: ["", install release]
-    runs-on: ubuntu-latest
-    timeout-minutes: 240
-    container:
-      image: debian:12
-      # The tests mount file systems, make loop devices and enter namespaces.
-      options: --privileged --init --volume /dev:/dev
-    env:
-      STEPS: ${{ matrix.steps }}
-    steps:
-      - run: apt-get update -qq && apt-get install -y -qq bzip2 ca-certificates curl git procps
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0 # tests read the sources of earlier releases
-          persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - name: Run CI or the release suite
-        run: |
-          git config --global --add safe.directory "$PWD"
-          # shellcheck disable=SC2086
-          .ci/run $STEPS
+    uses: ./.github/workflows/linux.yml
+    with:
+      steps: ${{ matrix.steps }}
 
   image:
     needs: package

@@ -56,7 +56,6 @@ async def test_clean_exits_on_nodes(tmp_path: Path) -> None:
     assert report.counts["entries found"] == 2
 
 
-@pytest.mark.slow
 def test_partitions(tmp_path: Path) -> None:
     """In a process of its own: it has to enter a network before it has threads."""
     reason = why_not()

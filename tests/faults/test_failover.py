@@ -23,8 +23,7 @@ import pytest
 from examples import key_value_store
 from examples.key_value_store import LOG, Store
 from tests.processes import clean_env, running_async
-from tests.seeds import drawn
-from tests.tiers import size
+from tests.tiers import first_in_ci, size
 
 import woodpecker as wp
 from woodpecker.testing.internal.faults.paused import _is_locked
@@ -141,6 +140,6 @@ async def run(directory: Path, mode: str, faults: int) -> None:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("mode", drawn(1, ["file", "object", "quorum"]))
+@pytest.mark.parametrize("mode", first_in_ci(1, ["file", "object", "quorum"]))
 async def test_kills_and_pauses(tmp_path, mode):
     await run(tmp_path, mode, size(2, full=50))

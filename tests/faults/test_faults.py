@@ -8,8 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.seeds import drawn
-from tests.tiers import size
+from tests.tiers import in_ci, size
 
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
 from woodpecker.testing.internal.faults.fight import fight
@@ -35,7 +34,7 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", drawn(1, STORES))
+@pytest.mark.parametrize("kind", in_ci(["object"], STORES))
 async def test_kills(tmp_path: Path, kind: str) -> None:
     kills = size(40, full=100)
     report = await kill_loop(tmp_path, kind=kind, kills=kills, seed=1, command=AGAIN)
@@ -62,7 +61,7 @@ async def test_fight(tmp_path: Path, kind: str, least: int) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", drawn(1, STORES))
+@pytest.mark.parametrize("kind", in_ci(["file", "directory"], STORES))
 async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
     report = await paused(tmp_path, kind=kind, times=4, seed=3, command=AGAIN)
     assert_good(report)
@@ -70,7 +69,6 @@ async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.slow
 async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="", times=11, seed=4, command=AGAIN)
     assert_good(report)

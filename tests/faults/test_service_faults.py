@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 from tests.faults.kit import play
-from tests.tiers import size
+from tests.tiers import first_in_ci, size
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_jars
@@ -30,7 +30,6 @@ def test_transactions_stay_whole_through_kills_and_pauses(tmp_path, flags):
         assert counts["claims of spares"] > 5 * rounds
 
 
-@pytest.mark.slow
 def test_a_member_and_a_worker_are_killed(tmp_path):
     counts = play("queues --seconds 0 --workers 3 --ordered key", tmp_path).counts
     assert counts["members killed"] == counts["kills of workers"] == 1
@@ -50,8 +49,7 @@ def test_kills_with_workers_in_python_and_java(tmp_path, flags):
     assert counts["kills of workers"] >= size(1, full=30)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("mode", ["quorum", "file", "object"])
+@pytest.mark.parametrize("mode", first_in_ci(1, ["file", "object", "quorum"]))
 def test_kills_during_archiving_and_compaction(tmp_path, mode):
     kills = size(2, full=20)
     counts = play(f"archive --kills {kills} --mode {mode}", tmp_path).counts

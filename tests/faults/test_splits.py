@@ -2,13 +2,14 @@
 
 import pytest
 from tests.faults.kit import play
-from tests.seeds import drawn, first_seed
+from tests.seeds import first_seed
+from tests.tiers import first_in_ci
 
 pytestmark = pytest.mark.timeout(1800)
 
 
 # In mode quorum, every restart also starts a journal. CI has that mode in the simulated splits.
-MODES = [*drawn(1, ["file", "object"]), pytest.param("quorum", marks=pytest.mark.slow)]
+MODES = first_in_ci(1, ["file", "object", "quorum"])
 
 
 @pytest.mark.parametrize("mode", MODES)

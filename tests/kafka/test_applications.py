@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from tests.kafka.applications.harness import KEYS, Application, Run, count_messages
 from tests.kafka.conftest import CACHE, QUICK_ARCHIVE, built_by_javac, pip_installed, up_for_kafka
+from tests.tiers import first_in_ci
 
 from woodpecker.app.streaming import connect
 from woodpecker.bench.peers.base import NotHere
@@ -74,9 +75,8 @@ async def read_natively(server):
     return values
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("prepare", [streams, spring, kafka_connect, flink, quix])
+@pytest.mark.parametrize("prepare", first_in_ci(1, [streams, spring, kafka_connect, flink, quix]))
 async def test_exact_results_after_kills(prepare, server, tmp_path):
     application, _ = await asyncio.gather(prepare(), server.start())
     with closing(Run(application, server.kafka, tmp_path / "application")) as run:

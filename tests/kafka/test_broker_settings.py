@@ -13,7 +13,7 @@ from tests.kafka import raw
 from tests.kafka.conftest import up_for_kafka
 from tests.kafka.test_broker_for_tests import WAIT_S, address_of, producer_of, values
 from tests.processes import running
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 import woodpecker as wp
 from woodpecker.host.children import WOODPECKER
@@ -323,7 +323,7 @@ async def test_up_takes_partitions_and_the_limits_of_sessions(tmp_path):
 
 @pytest.mark.parametrize(
     ("words", "code", "text"),
-    drawn(
+    first_in_ci(
         2,
         [
             (

@@ -48,7 +48,6 @@ PARTITIONS = {LIVE: 3, COMPACTED: 1, TRIMMED: 1, PAID: 2}
 COMPACTION = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
 
 
-@pytest.mark.slow
 async def test_a_running_kafka_is_replaced(tmp_path):
     await with_kafka(tmp_path, BROKER, lambda *given: Migration(*given).run())
 

@@ -27,7 +27,7 @@ from tests.kafka.conftest import (
 from tests.kafka.librdkafka import CODECS
 from tests.kafka.transactional import programs
 from tests.kafka.transactional.interpreters import LIBRARIES, interpreter, interpreter_for
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.peers.kafka_server import kafka_jars
 
@@ -107,7 +107,7 @@ def compare(same):
     return run
 
 
-@pytest.mark.parametrize("program", ["Programs", *drawn(1, ["Tools", "TransactionTools"])])
+@pytest.mark.parametrize("program", first_in_ci(2, ["Programs", "Tools", "TransactionTools"]))
 async def test_javas_programs(compare, program):
     """Its client, and the tools of the command line."""
     jars = await kafka_jars(CACHE)
@@ -137,7 +137,7 @@ async def test_kcat(compare):
     assert "9 gone=NULL codec=zstd" in await compare(["bash", HERE / "kcat.sh"], "kcat")
 
 
-@pytest.mark.parametrize("version", drawn(1, ["1.9.2", "2.0.2"]))
+@pytest.mark.parametrize("version", first_in_ci(1, ["1.9.2", "2.0.2"]))
 async def test_older_versions_of_librdkafka(compare, version):
     """They know fewer requests, and choose among versions in their own way."""
     python, env = await asyncio.to_thread(python_with, version)
@@ -162,12 +162,12 @@ def interpret(same, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("library", [*LIBRARIES[:2], *drawn(1, LIBRARIES[2:])])
+@pytest.mark.parametrize("library", first_in_ci(3, LIBRARIES))
 async def test_transactions(interpret, library):
     assert await interpret(library, programs.transactions)
 
 
-@pytest.mark.parametrize("library", drawn(2, LIBRARIES))
+@pytest.mark.parametrize("library", first_in_ci(2, LIBRARIES))
 async def test_a_transaction_that_times_out(interpret, library):
     assert await interpret(library, programs.timeout)
 
@@ -192,7 +192,9 @@ class TestWithQuickArchive:
         finally:
             server.cleanup()
 
-    @pytest.mark.parametrize("library", drawn(2, [one for one in LIBRARIES if one != "kafkajs"]))
+    @pytest.mark.parametrize(
+        "library", first_in_ci(2, [one for one in LIBRARIES if one != "kafkajs"])
+    )
     async def test_a_compacted_topic(self, interpret, library):
         assert await interpret(library, programs.compacted, CODECS)
 

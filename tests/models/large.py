@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from tests.seeds import chance, in_ci
-from tests.tiers import is_full_size
+from tests.tiers import in_ci, is_full_size
 
 from woodpecker.testing.internal.model.checker import explore
 
@@ -12,15 +11,12 @@ FIRST_STATES = 20_000
 # Each of these takes 5 to 25 seconds, and its model also has cheaper cases.
 COSTLY = [
     "3/2 W3, 1 taker, live close, 1 disk lost",
-    "3/2 W2, 1 taker, crashes, 1 disk lost",
     "3/2 W1, 1 taker, crashes, 1 disk cut",
     "3/2 W1, 2 takers, sealing and floor, upload before the CAS, 1 disk lost",
     "3/2 W1, 2 takers, live close, crashes, sealing and floor, 1 disk lost",
-    "2 blocks, 2 takers",
     "writer, writer, trimmer, dropper; 1 blocks in each of 1 segments",
     "releases: 3 terms, 1 batches, 1 cuts, release",
     "deletion: 2 terms, 2 batches, 1 cuts, delete, create, late create",
-    "2 consumers, 3 faults",
     "a+b, transactions (2,), 1 replacements, skips, strays",
     "queue: one message, three returns, two takeovers",
     "the key of the sealed object is without E",
@@ -30,9 +26,8 @@ COSTLY = [
 
 
 def with_few_costly(cases):
-    """Parameters for worlds or mutants. CI draws three costly ones among all the models."""
-    left_out = set(COSTLY) - set(chance().sample(COSTLY, 3))
-    return in_ci([case for case in cases if case.name not in left_out], cases)
+    """Parameters for worlds or mutants, of which the costly ones are slow."""
+    return in_ci([case for case in cases if case.name not in COSTLY], cases)
 
 
 def check_large(world):

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import pytest
 from tests.models.large import check_large, with_few_costly
-from tests.seeds import drawn
 
 from woodpecker.testing.internal.model.cases import Mutant, World
 from woodpecker.testing.internal.stream_model.cases import PARTS
@@ -37,7 +36,7 @@ def test_the_rules_hold_in_large_worlds(world: World) -> None:
     check_large(world)
 
 
-@pytest.mark.parametrize("mutant", drawn(len(MUTANTS) // 4, MUTANTS), ids=name)
+@pytest.mark.parametrize("mutant", MUTANTS, ids=name)
 def test_a_rule_left_out_is_caught(mutant: Mutant) -> None:
     result = mutant.explore()
     assert result.fault is not None, f"not caught: {result.told()}"

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.core.manifest import Options
 from woodpecker.core.placement import (
@@ -242,7 +242,7 @@ def shares(cluster: list[Candidate], rule: Rule) -> dict[str, float]:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("strategy", drawn(1, STRATEGIES))
+@pytest.mark.parametrize("strategy", first_in_ci(1, STRATEGIES))
 def test_equal_nodes_are_chosen_equally_often(strategy):
     found = shares(cluster_of(a=3, b=3, c=3), Rule(strategy=strategy))
     assert all(share == pytest.approx(1 / 3, abs=0.03) for share in found.values())

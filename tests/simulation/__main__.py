@@ -1,4 +1,4 @@
-"""Runs the seeds of this source in every kind of simulator, which is what ``make sim`` does.
+"""Runs the seeds of CI in every kind of simulator, which is what ``make sim`` does.
 
 It runs about 400 seeds, and adds more until every kind of fault has occurred. Besides logs,
 ``woodpecker sim run --kind KIND`` simulates:

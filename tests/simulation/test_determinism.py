@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.testing.sim.run import run_seed
 
@@ -53,7 +53,7 @@ def test_seeds_differ() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "seed"), drawn(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)])
+    ("kind", "seed"), first_in_ci(2, [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)])
 )
 def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> None:
     first: list[str] = []

@@ -1,6 +1,6 @@
 """Bugs planted in rules and drivers: the simulator must find them.
 
-``python -m tests.simulation --mutants`` shows which of them the seeds of this source catch.
+``python -m tests.simulation --mutants`` shows which of them the seeds of CI catch.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from tests.seeds import drawn
 from tests.simulation.mutant_kit import find_mutant, likeliest_first
+from tests.tiers import first_in_ci
 
 from woodpecker.streaming import settings
 from woodpecker.streaming.member import Roles
@@ -64,19 +64,19 @@ def test_a_member_steps_aside_and_returns_after_the_repair(ailment, victim):
 
 
 @pytest.mark.parametrize(
-    ("topics", "victim"), drawn(1, [(QUORUM, "coordinator"), (MIXED, "member")])
+    ("topics", "victim"), first_in_ci(1, [(QUORUM, "coordinator"), (MIXED, "member")])
 )
 def test_a_member_with_logs_of_mode_quorum_steps_aside(topics, victim):
     assert len(run("hangs", victim, topics=topics, users="xy").ward.blamed) == 1
 
 
-@pytest.mark.parametrize("ailment", drawn(1, ["hangs", "refuses", "is slow"]))
+@pytest.mark.parametrize("ailment", first_in_ci(1, ["hangs", "refuses", "is slow"]))
 def test_trouble_that_everybody_has_is_reported_and_moves_nothing(ailment):
     ward = run(ailment, "everybody", active_s=90.0).ward
     assert (ward.moves, bool(ward.store_fault)) == (0, True)
 
 
-@pytest.mark.parametrize("ailment", drawn(1, ["jitters", "throttles"]))
+@pytest.mark.parametrize("ailment", first_in_ci(1, ["jitters", "throttles"]))
 def test_an_unsteady_store_moves_nothing(ailment):
     assert not run(ailment, "everybody", active_s=120.0).ward.moves
 

@@ -1,4 +1,4 @@
-"""The release suite resumes where it stopped, and names a source only once all its tests passed."""
+"""The release suite resumes where it stopped, and names a commit only once all its tests passed."""
 
 import os
 import subprocess
@@ -66,8 +66,8 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert project.run(trouble="c skips") == (1, "c")
     assert not project.record.exists()
     assert project.run() == (0, "c")
-    tree, count, *remarks = project.record.read_text().splitlines()
-    assert project.git("rev-parse", "HEAD:src") in tree
+    commit, count, *remarks = project.record.read_text().splitlines()
+    assert project.git("rev-parse", "HEAD") in commit
     assert "3 tests" in count
     assert remarks == [
         "Passed only on a later try: test_it.py::test_it[c]",
@@ -76,12 +76,15 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert not (project.root / JOURNAL_FILE).exists()
 
 
-def test_a_change_of_the_source_discards_the_outcomes(project):
+def test_a_fix_discards_nothing_and_is_named_in_the_record(project):
     assert project.run(trouble="c fails") == (1, "abc")
     (project.root / "src/code.py").write_text("FIXED = True")
     assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
     project.commit()
-    assert project.run() == (0, "abc")
+    assert project.run() == (0, "c")
+    record = project.record.read_text()
+    assert project.git("rev-parse", "HEAD~") in record
+    assert f"Later fix: {project.git('rev-parse', '--short', 'HEAD')} a change" in record
 
 
 def test_renaming_a_failed_test_does_not_hide_its_failure(project):

@@ -1,4 +1,4 @@
-"""The seeds of randomized tests follow the source, and a failure says how to repeat it."""
+"""The seeds of randomized tests are constant, and a failure says how to repeat it."""
 
 import os
 import re
@@ -7,35 +7,16 @@ import subprocess
 import sys
 
 import pytest
-from tests.seeds import ROOT, VARIABLE, choose_first_seed, drawn
+from tests.seeds import ROOT, VARIABLE, seeds
 
 pytestmark = pytest.mark.integration
 
 
-def test_seeds_follow_the_source_and_nothing_else(tmp_path, monkeypatch):
-    def seed_after_writing(name, text):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-        return choose_first_seed(tmp_path)
-
+def test_only_the_variable_changes_the_seeds(monkeypatch):
+    monkeypatch.setenv(VARIABLE, "7")
+    assert [case.values for case in seeds(2)] == [(7,), (8,)]
     monkeypatch.delenv(VARIABLE)
-    first = seed_after_writing("src/code.py", "a")
-    for name in (".git/HEAD", "tests/test_it.py", "src/__pycache__/code.pyc", "src/code.py~"):
-        assert seed_after_writing(name, "b") == first
-    assert seed_after_writing("src/code.py", "b") != first
-    assert seed_after_writing("src/code.py", "a") == first
-
-
-def test_the_release_suite_gets_the_cases_that_were_not_drawn(monkeypatch):
-    def cases_of_ci(first):
-        monkeypatch.setattr("tests.seeds.first_seed", lambda: first)
-        cases = drawn(2, "abcde")
-        assert [case.values for case in cases] == [(one,) for one in "abcde"]
-        assert sorted(mark.name for case in cases for mark in case.marks) == ["slow"] * 3
-        return [case.values[0] for case in cases if not case.marks]
-
-    assert cases_of_ci(1) == cases_of_ci(1)
-    assert {case for first in range(20) for case in cases_of_ci(first)} == set("abcde")
+    assert [case.values for case in seeds(2)] == [(1000,), (1001,)]
 
 
 def test_a_failure_prints_the_command_that_repeats_it(tmp_path):

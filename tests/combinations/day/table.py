@@ -1,7 +1,7 @@
 """The choices over which the day is run.
 
 The cases are computed from ``CHOICES``, so that every possible pair of values occurs in at least
-one. CI draws one case, and the release suite runs the others. To run some of either:
+one. CI runs the first case, and the release suite runs the others. To run some of either:
 
     make test-integration ARGS="--tier slow tests/combinations/day -k 'kafka and quorum'"
 

@@ -15,7 +15,7 @@ from tests.combinations.growth.load import PACE_S, PARTITIONS, PAYMENTS, SETTING
 from tests.combinations.stateful.cluster import without_threads_and_sockets
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
 from tests.faults.split_steps import STEPS, after_each_step
-from tests.seeds import drawn
+from tests.tiers import first_in_ci, in_ci
 from tests.unit.backup.kit import back_up
 from tests.unit.streaming import split_kit
 
@@ -127,7 +127,7 @@ def simulate(scenario):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 12, CASES))
+@pytest.mark.parametrize(("mode", "step", "victims"), in_ci(CASES[::11], CASES))
 def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
     simulate(grow(mode, step, victims, tmp_path))
 
@@ -159,6 +159,6 @@ async def back_up_under_load(mode, directory):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("mode", drawn(1, ["quorum", "object"]))
+@pytest.mark.parametrize("mode", first_in_ci(1, ["quorum", "object"]))
 def test_a_backup_of_split_logs_under_load_has_whole_transactions(mode, tmp_path):
     simulate(back_up_under_load(mode, tmp_path))

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 from tests.combinations.stateful.search import run
 from tests.combinations.stateful.step import parse
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
@@ -49,7 +49,7 @@ class LeaveDuringMoves:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", drawn(1, range(3)))
+@pytest.mark.parametrize("seed", first_in_ci(1, range(3)))
 def test_no_leave_is_lost_in_a_move(seed):
     failure = run([*parse(f"Setup(members=2, logs=1, {seed=})"), LeaveDuringMoves()])
     assert failure is None, str(failure)

@@ -3,7 +3,7 @@
 import pytest
 from tests.combinations.stateful.search import run
 from tests.combinations.stateful.step import parse
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 CASES = {
     "ephemeral messages are not counted, listed or trimmed": (
@@ -41,7 +41,9 @@ def test_the_service_agrees_with_the_reference(name):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("option", drawn(1, ["retention_age_s", "retention_bytes", "compact"]))
+@pytest.mark.parametrize(
+    "option", first_in_ci(1, ["retention_age_s", "retention_bytes", "compact"])
+)
 def test_an_interrupted_change_removes_nothing_unless_it_is_reported(option):
     for after_ms in range(4, 28, 3):
         steps = (

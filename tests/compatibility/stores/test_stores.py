@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from tests.compatibility.stores.contents import contents_of
 from tests.integration.cluster_kit import dev_cluster
-from tests.seeds import drawn
 
 import woodpecker as wp
 from woodpecker.app.repair.report import Findings
@@ -79,7 +78,6 @@ def move_to_free_ports(layout_file):
     layout_file.write_text(json.dumps(layout))
 
 
-@pytest.mark.parametrize("written", drawn(3, RELEASES), indirect=True)
 async def test_a_cluster_of_nodes_opens_whole_and_goes_on(written):
     # The sample names the ports that were free when it was written. Other tests may use them now.
     move_to_free_ports(written / "cluster" / "cluster.json")

@@ -11,7 +11,7 @@ import inspect
 import pytest
 from tests.costs.round_trips import kafka_requests, native_calls
 from tests.costs.round_trips.counting import MANY, count_call, count_request
-from tests.seeds import drawn
+from tests.tiers import in_ci
 from tests.unit.kafka.distant_kit import TRIP_MS
 
 from woodpecker import streaming
@@ -167,7 +167,7 @@ def test_no_count_grows_with_the_partitions_or_the_requests():
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", drawn(len(COUNTS) // 2, COUNTS))
+@pytest.mark.parametrize("name", in_ci(list(COUNTS)[::2], COUNTS))
 def test_the_counts_hold(name):
     count, calls, size = count_request, MANY, MANY
     if name in native_calls.SCENES:

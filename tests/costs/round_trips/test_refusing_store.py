@@ -10,7 +10,7 @@ import pytest
 from obstore.exceptions import PermissionDeniedError
 from tests.costs.round_trips import kafka_requests, native_calls
 from tests.costs.round_trips.counting import errors_in
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.kafka.distant_kit import a_distant_service, pipelined, set_trip_ms
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
@@ -71,7 +71,7 @@ async def through_outage(service, policy, call):
     return await asyncio.wait_for(task, 120)
 
 
-@pytest.mark.parametrize("name", drawn(20, kafka_requests.SCENES))
+@pytest.mark.parametrize("name", first_in_ci(20, kafka_requests.SCENES))
 def test_a_kafka_request_succeeds_or_gets_an_error_that_clients_retry(name):
     async def errors(policy):
         async with a_distant_service() as service:
@@ -87,7 +87,7 @@ def test_a_kafka_request_succeeds_or_gets_an_error_that_clients_retry(name):
         assert not run(errors(policy)) - RETRIED, policy
 
 
-@pytest.mark.parametrize("name", drawn(15, native_calls.SCENES))
+@pytest.mark.parametrize("name", first_in_ci(15, native_calls.SCENES))
 def test_a_native_call_succeeds_or_reports_an_outage(name):
     async def outcome(policy):
         async with a_distant_service() as service:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.faults.kit import play
 from tests.faults.partial.scenarios import BEARABLE, LINKS, LONG_ENOUGH_S, OUTAGES, TROUBLES
-from tests.seeds import in_ci
+from tests.tiers import in_ci
 
 pytestmark = pytest.mark.timeout(1200)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from tests.faults.kit import play
 from tests.faults.power.machine import PACKAGES, why_not
-from tests.seeds import first_seed, in_ci
-from tests.tiers import size
+from tests.seeds import first_seed
+from tests.tiers import in_ci, size
 
 from woodpecker.host.programs import require_program
 

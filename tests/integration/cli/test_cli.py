@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import xxhash
 from tests.processes import spawn
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.codec import keys
 
@@ -115,7 +115,7 @@ def test_ctrl_c_ends_a_follower_cleanly(env) -> None:
 
 
 @pytest.mark.parametrize(
-    ("number", "code"), drawn(1, [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+    ("number", "code"), first_in_ci(1, [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
 )
 def test_a_signal_ends_an_append_and_what_it_says_is_there(env, number: int, code: int) -> None:
     _ok(env, "log", "create", "x")

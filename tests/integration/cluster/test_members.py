@@ -14,7 +14,7 @@ import pytest
 from tests.integration.cluster_kit import command, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.processes import clean_env
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.cli.kit import Cli
 
 from woodpecker.app.streaming import connect
@@ -214,7 +214,7 @@ async def test_the_journal_is_started_again_and_outlives_ctrl_c(cluster) -> None
 
 @pytest.mark.parametrize(
     ("words", "said"),
-    drawn(
+    first_in_ci(
         2,
         [
             (("--dir", "d"), "give --store"),

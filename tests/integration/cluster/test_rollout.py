@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.ports import free_port
@@ -86,7 +86,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.parametrize("mistake", drawn(2, list(MISTAKES)))
+@pytest.mark.parametrize("mistake", first_in_ci(2, list(MISTAKES)))
 async def test_a_member_with_a_mistake_stays_out_and_says_why(mistake, start, tmp_path, caplog):
     ours, other = with_tls(tmp_path / "ours"), with_tls(tmp_path / "other", authority="other")
     if mistake == "another store":

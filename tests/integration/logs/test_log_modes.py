@@ -7,7 +7,7 @@ import os
 import warnings
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 import woodpecker as wp
 from woodpecker.core.ids import Kind
@@ -40,7 +40,7 @@ async def kinds(client, name: str) -> list[Kind]:
 
 
 @pytest.mark.parametrize(
-    "modes", drawn(1, [["file", "object"], ["object", "file"], ["file", "object"] * 3])
+    "modes", first_in_ci(1, [["file", "object"], ["object", "file"], ["file", "object"] * 3])
 )
 async def test_a_living_writer_changes_the_mode_at_its_next_roll(client, modes):
     log = await client.create_log("orders", mode=modes[0], segment_max_blocks=4)

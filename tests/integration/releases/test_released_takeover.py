@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 from tests.integration.released_kit import released_env
 from tests.processes import running_async
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.flood import ENTRY_BYTES, flooding
@@ -52,7 +52,7 @@ async def next_step(process):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", drawn(1, ["81fc9c8", "27bd2caa"]))
+@pytest.mark.parametrize("release", first_in_ci(1, ["81fc9c8", "27bd2caa"]))
 async def test_nothing_acknowledged_is_lost(release, tmp_path, monkeypatch):
     # Window and segment must grow on a slow or busy machine too.
     widest = window.Window(most_slots=SLOTS, width=SLOTS)

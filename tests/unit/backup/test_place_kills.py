@@ -7,7 +7,7 @@ import itertools
 from contextlib import suppress
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.backup.place_kit import Stopping, site
 
 import woodpecker as wp
@@ -90,7 +90,7 @@ async def test_a_kill_harms_no_backup_and_its_garbage_is_removed(work, earlier):
 @pytest.mark.parametrize("work", [a_backup, a_pruning])
 @pytest.mark.parametrize(
     "meanwhile",
-    drawn(1, [a_backup_and_a_pruning, a_full_backup_and_a_pruning, a_pruning_after_an_hour]),
+    first_in_ci(1, [a_backup_and_a_pruning, a_full_backup_and_a_pruning, a_pruning_after_an_hour]),
 )
 @on_virtual_time
 async def test_a_pause_never_leaves_a_finished_backup_without_an_object(

@@ -6,7 +6,7 @@ from contextlib import suppress
 from statistics import mean, median
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.flood import acknowledged_mb_s, flooding
@@ -168,7 +168,7 @@ def test_a_writer_with_a_wide_window_is_taken_over_in_few_requests(distance):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("sealing", drawn(1, ["auto", "rewrite"]))
+@pytest.mark.parametrize("sealing", first_in_ci(1, ["auto", "rewrite"]))
 def test_sealing_and_reading_go_as_wide_as_the_writer_also_across_segments(sealing):
     async def work(bucket):
         loop = asyncio.get_running_loop()

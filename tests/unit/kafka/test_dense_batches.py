@@ -23,7 +23,7 @@ from tests.costs.odd_batches.readers import (
     plant,
     rows_for_sink,
 )
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
@@ -76,7 +76,7 @@ def cases(shape, names):
 @pytest.mark.deep
 @pytest.mark.parametrize(
     ("shape", "name"),
-    drawn(
+    first_in_ci(
         5,
         [
             *cases("dense", READERS),

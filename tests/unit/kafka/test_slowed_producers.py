@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.txn_kit import txn_batch
 
@@ -92,7 +92,7 @@ async def a_load(monkeypatch):
         yield Load(service, monkeypatch)
 
 
-@pytest.mark.parametrize("client", drawn(1, ["kafka", "kafka with a quota", "native"]))
+@pytest.mark.parametrize("client", first_in_ci(1, ["kafka", "kafka with a quota", "native"]))
 @on_virtual_time
 async def test_a_flood_settles_at_what_is_archived_and_loses_nothing(monkeypatch, client):
     async with a_load(monkeypatch) as load:

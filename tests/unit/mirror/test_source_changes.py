@@ -6,7 +6,7 @@ import asyncio
 from contextlib import AsyncExitStack, nullcontext
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.backup.kit import back_up, restored
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.txn_kit import a_cluster
@@ -81,7 +81,7 @@ async def test_a_tombstone_that_was_fetched_but_never_written_counts_as_lost(mon
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("once", drawn(1, [False, True]))
+@pytest.mark.parametrize("once", first_in_ci(1, [False, True]))
 @on_virtual_time
 async def test_an_idle_topic_costs_few_writes_and_no_alarm_after_a_restart(monkeypatch, once):
     monkeypatch.setattr(pipeline, "EMPTY_PAUSE_MS", 5_000)

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from tests.tiers import in_ci
 from tests.unit.storage.bucket_lives import archive_soon, life_of_a_log, life_of_a_service
 from tests.unit.storage.virtual_bucket import VirtualBucket, now_s, sdk_error, silence
 
@@ -48,17 +49,11 @@ async def live(life, fault=None, number=None):
     return served, now_s()
 
 
-def cases():
-    for fault in FAULTS:
-        yield pytest.param(life_of_a_log, fault, marks=pytest.mark.deep)
-        # A service takes several times as long, so its deep tier has only the fault that hides an outcome.
-        tier = pytest.mark.deep if fault == "lost response" else pytest.mark.slow
-        yield pytest.param(life_of_a_service, fault, marks=tier)
-
-
-@pytest.mark.slow
+# CI has the fault that hides an outcome.
+@pytest.mark.deep
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("life", "fault"), list(cases()))
+@pytest.mark.parametrize("fault", in_ci(["lost response"], FAULTS))
+@pytest.mark.parametrize("life", [life_of_a_log, life_of_a_service])
 def test_one_failed_request_loses_no_data_and_costs_under_ten_seconds(life, fault):
     requests, usual_s = run(live(life))
     # HEAD requests come from sealing, which the short life of a service does not reach.

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import member_on, send_steadily
@@ -135,7 +135,7 @@ def test_a_new_coordinator_keeps_the_old_intervals_for_a_minute():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("options", drawn(1, [{"put_budget": False}, {"linger_ms": 5}]))
+@pytest.mark.parametrize("options", first_in_ci(1, [{"put_budget": False}, {"linger_ms": 5}]))
 def test_the_choice_of_the_user_wins(options):
     async def work(cluster):
         await cluster.start("a", **options)

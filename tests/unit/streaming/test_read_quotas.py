@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from tests.combinations.stateful.cluster import Cluster, without_threads_and_sockets
 from tests.combinations.stateful.trial import Setup
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import request
 from tests.unit.kafka.test_read_quota import advance
@@ -209,7 +209,7 @@ async def replay_through_kafka(service, sizes):
 
 @pytest.mark.deep
 @pytest.mark.parametrize(
-    "replay", drawn(1, [replay_natively, replay_as_a_queue, replay_through_kafka])
+    "replay", first_in_ci(1, [replay_natively, replay_as_a_queue, replay_through_kafka])
 )
 @pytest.mark.parametrize(("written_s", "least_share"), [(5, None), (40, 0.4)])
 @on_virtual_time

@@ -13,7 +13,7 @@ from tests.compatibility.stores.subscriptions import program
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
 from tests.processes import clean_env
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 RELEASE = "27bd2caa"
 ARCHIVE = Path(__file__).with_name(f"{RELEASE}.tar.xz")
@@ -21,7 +21,7 @@ ARCHIVE = Path(__file__).with_name(f"{RELEASE}.tar.xz")
 
 @pytest.mark.parametrize(
     ("source", "client"),
-    [*drawn(1, [("store", RELEASE), ("store", "current")]), ("backup", "current")],
+    [*first_in_ci(1, [("store", RELEASE), ("store", "current")]), ("backup", "current")],
 )
 async def test_each_reader_gets_what_it_had_left_exactly_once(tmp_path, source, client):
     subprocess.run(["tar", "-C", tmp_path, "-xf", ARCHIVE], check=True)

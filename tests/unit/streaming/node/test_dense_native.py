@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 from tests.unit.streaming.node.kit import VCID, Consuming, P, consume, until
 from tests.unit.streaming.node.queue_kit import NAME, a_channel, open_queue, row_of
 
@@ -58,7 +58,7 @@ def columns(count=COUNT, pairs=30):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("source", drawn(1, ["tail", "log", "archive"]))
+@pytest.mark.parametrize("source", first_in_ci(1, ["tail", "log", "archive"]))
 @pytest.mark.parametrize("ends", [{}, {"txn_number": 0, "begin": True, "commit": True}])
 @on_virtual_time
 async def test_a_batch_is_written_archived_and_read_in_steps_and_arrives_whole(source, ends):
