@@ -18,8 +18,10 @@ from woodpecker.app.dialing import access_of
 from woodpecker.app.repair import service
 from woodpecker.codec import keys
 from woodpecker.streaming.codec.records import LAYOUT, PCHANNELS, VCHANNELS
+from woodpecker.streaming.core.access.grants import Quota
+from woodpecker.streaming.core.access.users import with_quota
 from woodpecker.streaming.core.backup import repairing
-from woodpecker.streaming.core.backup.stamps import PREFIX
+from woodpecker.streaming.core.backup.stamps import PREFIX, stamps_in
 from woodpecker.streaming.core.channels import recovering
 from woodpecker.streaming.metadata import stamps
 from woodpecker.streaming.node import owner
@@ -66,10 +68,10 @@ async def a_later_split(story):
     await stops_and_recovers(story, await before(story, story.split))
 
 
-async def a_later_user(story):
+async def a_later_quota(story):
     async def add(name):
         async with story.cluster.store() as store:
-            await access_of(store).set_password(name, "a long password")
+            await access_of(store).change(lambda rules: with_quota(rules, name, Quota(channels=9)))
 
     # No member sees the stamp record change, so only the rare listing can tell.
     snapshot = await before(story, add)
@@ -180,7 +182,7 @@ async def a_topic_from_an_outage(story):
     with stamps_out_of_reach():
         await story.create("b")
     await asyncio.sleep(6)
-    assert len([key for key in story.town.bucket.objects if PREFIX in key]) >= 2
+    assert len(stamps_in(story.town.bucket.objects)) >= 2
     await stops_and_recovers(story, snapshot)
 
 
@@ -245,7 +247,7 @@ def without_broadcasts(counters, logs):
 MUTANTS = [
     (a_later_topic, (stamps, "covers", lambda *_: True)),
     (a_later_split, (repairing, "recovered_layout", lambda layout, _: layout)),
-    (a_later_user, (stamps, "LIST_MS", 1e9)),
+    (a_later_quota, (stamps, "LIST_MS", 1e9)),
     (a_later_broadcast, (service, "recovered_counters", without_broadcasts)),
     (an_old_retention, unchecked("_apply")),
     (an_old_retention, (recovering, "_with_retention", lambda topic, _: topic)),
@@ -360,6 +362,6 @@ def test_old_stamps_are_deleted():
     async def scenario(cluster):
         for number in range(2 * stamps.DELETED_TOGETHER + 2):
             await cluster.client.create_channel(f"c{number}")
-        return sum(key.startswith(PREFIX) for key in cluster.town.bucket.objects)
+        return len(stamps_in(cluster.town.bucket.objects))
 
     assert 0 < run_cluster(scenario, members=1) <= stamps.DELETED_TOGETHER

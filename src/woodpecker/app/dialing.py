@@ -16,7 +16,7 @@ from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.stamps import stamps_of
+from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
@@ -84,8 +84,8 @@ async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
 def access_of(store: Client) -> AccessRecords:
     """Return the users and grants of the service in an open store."""
     env = store.environment
-    stamps = stamps_of(env) if env.has_rights else None
-    return AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime, stamps)
+    notes = notes_of(env) if env.has_rights else None
+    return AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime, notes)
 
 
 def make_dialer(

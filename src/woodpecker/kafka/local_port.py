@@ -77,7 +77,7 @@ class LocalPort:
         """Answer clients from a member that has started. Raises: Unavailable, OutcomeUnknown."""
         assert member.node is not None
         env = (await self._client.open()).environment
-        brokers = BrokerList(records, env, member.node.node, _none_of_other_stores)
+        brokers = BrokerList(records, env, member.node.node, _none_of_other_stores, member.notes)
         member.node.on_return(brokers.register_again)
         await brokers.register(
             [("", HOST, self.advertised_port or self.port)],

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level, refuse_unknown_level
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
@@ -93,6 +94,7 @@ class Member:
         authorizer: checks permissions in this process. It has its rules once ``start`` returns.
         access: changes those rules.
         stamps: knows whether the service has stopped because its metadata is old.
+        notes: keeps in the bucket what a repair could not learn from the logs.
     """
 
     def __init__(
@@ -121,8 +123,9 @@ class Member:
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
         self.stamps, self._runtime = stamps_of(env), env.runtime
-        self._following: asyncio.Task[None] | None = None
-        self.access = AccessRecords(records, env.runtime, self.stamps)
+        self._following: list[asyncio.Task[None]] = []
+        self.notes = ServiceNotes(records, self.stamps, env.runtime)
+        self.access = AccessRecords(records, env.runtime, self.notes)
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
         if roles.coordinator:
@@ -216,7 +219,7 @@ class Member:
         """Load the access rules, register the node and start the coordinator.
 
         Raises:
-            Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
+            Unavailable, OutcomeUnknown: the store is unreachable; try again.
             Conflict: this is a standalone service, and another one is running.
             InvalidRequest: a restore into this store has not finished, or its feature level is
                 too high.
@@ -232,7 +235,10 @@ class Member:
             await self.node.register()
         if self.coordinator is not None:
             self.coordinator.start()
-        self._following = self._runtime.spawn(self.stamps.follow(), "follow the stamps")
+        self._following = [
+            self._runtime.spawn(self.stamps.follow(), "follow the stamps"),
+            self._runtime.spawn(self.notes.follow(), "keep the service's notes"),
+        ]
 
     async def stop(self) -> None:
         """Shut down cleanly, so that nobody has to wait for this member to time out.
@@ -242,7 +248,7 @@ class Member:
         if self.node is not None:
             self.node.refuse_assignments()
         try:
-            await cancel_and_wait(self._following)
+            await cancel_and_wait(*self._following)
             if self.coordinator is not None:
                 await self.coordinator.stop()
             if self.node is not None:

@@ -76,8 +76,11 @@ from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
 from woodpecker.streaming.codec.needs import encode_needs
 from woodpecker.streaming.codec.origins import encode_origin
+from woodpecker.streaming.core.access.grants import LoginHold, Rules
 from woodpecker.streaming.core.backup.history import Fork
+from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
+from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers, TopicDefaults
 from woodpecker.streaming.core.splits.needs import Needs
 
 LOG_ID = "0123456789abcdef" * 2
@@ -507,6 +510,12 @@ SNAPSHOTS = (
     Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
 )
 
+SETTINGS = SettingsNote(
+    kafka=KafkaBrokers(cluster="c" * 32, brokers=(KafkaBroker(number=2, node="n", addresses=()),)),
+    defaults=TopicDefaults(retention_ms=86_400_000),
+    splits=split_samples.LAYOUT.splits,
+)
+HELD_RULES = Rules(demands_secret=True, hold=LoginHold.UNKNOWN)
 STAMP = StampRecord(number=7, token="a" * 32, problem="a repair has not finished")
 
 JSON = [
@@ -545,6 +554,16 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
+    Golden(
+        file="stream-settings.v1.json",
+        make=lambda: stream_records.encode(SETTINGS, nonce="0" * 32),
+        value=SETTINGS,
+    ),
+    Golden(
+        file="stream-access-held.v1.json",
+        make=lambda: stream_records.encode(HELD_RULES, nonce="5" * 32),
+        value=HELD_RULES,
+    ),
     # These two formats are new in 0.4.0.
     Golden(
         file="stream-stamp.v1.json",

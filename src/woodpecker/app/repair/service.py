@@ -11,7 +11,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import TypeVar
 
+from woodpecker.app.repair.logins import plan_logins, secure_logins
 from woodpecker.app.repair.report import Findings
+from woodpecker.app.repair.service_evidence import examine_service
 from woodpecker.app.repair.service_survey import Survey, survey_service
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
@@ -23,7 +25,9 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.backup.notes import keeping_age, with_ids
 from woodpecker.streaming.core.backup.repairing import recovered_counters
+from woodpecker.streaming.core.backup.stamps import stamps_in
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.channels.recovering import UNKNOWN_SOURCE
 from woodpecker.streaming.core.cluster.election import NOBODY
@@ -39,6 +43,7 @@ from woodpecker.streaming.core.records import (
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
 from woodpecker.streaming.metadata.layout import change_layout
+from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import Restoring
@@ -46,8 +51,11 @@ from woodpecker.streaming.node.upkeep.restore import Restoring
 RECORDS_AT_ONCE = 64
 RESUME = "the streaming service resumes, with a new leader for each log"
 REBUILD = "the service's topics, splits and checkpoints are recovered from the repaired logs"
+NEW_IDS = (
+    "Kafka's ids for the cluster, its topics and brokers. They change if the metadata lacked them"
+)
 UNKNOWN = (
-    "later changes of the default retention, and which recovered logs were one channel's own",
+    "which recovered logs were one channel's own, and which topics followed the default retention",
     "later settings of topics other than retention and compaction, such as their protection",
     "whether a recovered channel with a name like orders:1 was a partition. It becomes one",
     "whether a later subscription was for partition 0 alone. It is extended to all partitions",
@@ -60,16 +68,25 @@ R = TypeVar("R")
 async def plan_service(env: Environment, repaired: Collection[str]) -> Findings:
     """Describe the repair, and write nothing. The logs in ``repaired`` cannot be read yet."""
     if any(map(may_be_used, repaired)):
-        return Findings(changes=[REBUILD, RESUME], unknown=list(UNKNOWN))
-    survey = await survey_service(env)
-    if any(_changes(survey)) or await stamps_of(env).find_problem():
-        return _findings(survey)
-    return Findings(problems=survey.problems)
+        logins = await plan_logins(env, is_old=True)
+        return Findings(changes=[*logins, REBUILD, RESUME], unknown=list(UNKNOWN))
+    stamps = stamps_of(env)
+    if await stamps.find_problem():
+        survey, is_old = await survey_service(env), True
+    else:
+        survey, is_old = await examine_service(env)
+        # Without this, an empty and open service would take the place of one that had no stamps.
+        is_old |= survey.has_nameless and not stamps_in(stamps.keys)
+    findings = Findings(changes=await plan_logins(env, is_old=is_old))
+    findings.add(
+        _findings(survey) if is_old or findings.changes else Findings(problems=survey.problems)
+    )
+    return findings
 
 
 async def stop_service(env: Environment, repaired: Collection[str]) -> None:
-    """Stop the service if it uses any of these logs, whose repair would hide that it is old."""
-    if any(map(may_be_used, repaired)):
+    """Stop the service if it is old, or uses any of these logs, whose repair would hide that."""
+    if any(map(may_be_used, repaired)) or await stamps_of(env).find_problem():
         await _stop(env)
 
 
@@ -93,19 +110,40 @@ async def repair_service(env: Environment, *, accept_loss: bool = False) -> Find
     await _store_logs(env, records, survey, term)
     # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
     # not know what a lost record has added to it.
-    channels = {name: one for name, one in survey.before.items() if one.epoch} | survey.channels
+    channels = {
+        name: replace(keeping_age(one, survey.defaults), epoch=0)
+        for name, one in (survey.before | survey.channels).items()
+    }
 
     async def store_channel(name: str) -> None:
-        await _put(records, codec.VCHANNELS.key(name), replace(channels[name], epoch=0))
+        await _put(records, codec.VCHANNELS.key(name), channels[name])
 
-    await in_pool(store_channel, list(channels), RECORDS_AT_ONCE)
+    changed = [name for name, one in channels.items() if one != survey.before.get(name)]
+    await in_pool(store_channel, changed, RECORDS_AT_ONCE)
+    findings = _findings(survey)
+    findings.unknown += await _store_settings(records, survey)
     await stamps.resume_service()
-    return _findings(survey)
+    notes = notes_of(env)
+    await notes.if_possible(notes.update())
+    return findings
+
+
+async def _store_settings(records: StreamRecords, survey: Survey) -> list[str]:
+    """Bring back what the bucket has noted [C602], and return what stays unknown."""
+    if survey.defaults != survey.old_defaults:
+        await _put(records, codec.TOPIC_DEFAULTS, survey.defaults)
+    if (noted := survey.noted.kafka) is None:
+        # A member may have chosen new ones already, between two repairs.
+        return [NEW_IDS]
+    await records.change(codec.KAFKA_BROKERS, lambda found: with_ids(found, noted) or noted)
+    return []
 
 
 async def _stop(env: Environment) -> None:
     error = stale_error("a repair of the streaming service has not finished", where=env.url)
     await stamps_of(env).stop_service(str(error))
+    # Members may start before the repair has ended.
+    await secure_logins(env)
 
 
 async def _put(records: StreamRecords, key: codec.Key[R], record: R) -> None:
@@ -181,6 +219,13 @@ def _findings(survey: Survey) -> Findings:
 
 
 def _changes(survey: Survey) -> Iterator[str]:
+    if (retention_ms := survey.defaults.retention_ms) != survey.old_defaults.retention_ms:
+        yield (
+            "the default retention is removed, because it may be old. Topics keep their own, and "
+            "`woodpecker cluster retention` sets a new default"
+            if retention_ms is None
+            else f"the default retention is {retention_ms} ms again"
+        )
     for name in survey.new_pchannels:
         yield f"pchannel {name} is recovered"
     for split in survey.layout.splits[len(survey.old_layout.splits) :]:

@@ -13,13 +13,14 @@ from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import keys
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import may_be_used
-from woodpecker.errors import Corrupt, NotFound
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.origins import ORIGIN, decode_origin
 from woodpecker.streaming.core.archive.rules import has_archive
 from woodpecker.streaming.core.backup import repairing
+from woodpecker.streaming.core.backup.notes import SettingsNote, safe_defaults
 from woodpecker.streaming.core.backup.repairing import LogSummary
 from woodpecker.streaming.core.backup.restoring import is_within
 from woodpecker.streaming.core.channels import recovering
@@ -29,10 +30,12 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     Life,
     PchannelRecord,
+    TopicDefaults,
     VchannelRecord,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of
 from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep import checkpoints
 
@@ -49,6 +52,9 @@ class Survey:
         pchannels: the records of all logs, including ``new_pchannels``.
         before, channels: the stored records of all channels, and the new ones where they differ.
         generated: new names by vcid.
+        noted: the newest note of the service's settings.
+        old_defaults, defaults: the stored defaults for topics, and those that are safe [C603].
+        has_nameless: whether a log of the service has come back without its name.
         problems: what cannot be repaired.
     """
 
@@ -62,6 +68,10 @@ class Survey:
     before: dict[str, VchannelRecord] = field(default_factory=dict)
     channels: dict[str, VchannelRecord] = field(default_factory=dict)
     generated: dict[int, str] = field(default_factory=dict)
+    noted: SettingsNote = field(default_factory=SettingsNote)
+    old_defaults: TopicDefaults = field(default_factory=TopicDefaults)
+    defaults: TopicDefaults = field(default_factory=TopicDefaults)
+    has_nameless: bool = False
     problems: list[str] = field(default_factory=list)
 
 
@@ -70,6 +80,10 @@ async def survey_service(env: Environment) -> Survey:
     records = StreamRecords(env.catalog.store, env.runtime)
     survey = Survey(manifests=await _manifests(env))
     survey.pchannels = {n: one.record for n, one in (await records.all(codec.PCHANNELS)).items()}
+    notes = notes_of(env)
+    survey.noted = await notes.settings() or SettingsNote()
+    survey.defaults = safe_defaults(survey.noted, notes.stamps.keys)
+    survey.old_defaults = (await records.load(codec.TOPIC_DEFAULTS)).record or TopicDefaults()
 
     async def read(name: str) -> None:
         manifest = survey.manifests[name]
@@ -81,7 +95,8 @@ async def survey_service(env: Environment) -> Survey:
                 survey.problems.append(f"the channels of {name} cannot be recovered: {error}")
 
     await in_pool(read, list(survey.manifests), LOGS_AT_ONCE)
-    survey.problems += await _nameless_logs(env)
+    nameless = await _nameless_logs(env)
+    survey.problems, survey.has_nameless = survey.problems + nameless, bool(nameless)
     survey.old_layout = await load_layout(records)
     _add_logs(survey)
     survey.before = {n: one.record for n, one in (await records.all(codec.VCHANNELS)).items()}
@@ -112,13 +127,22 @@ async def _nameless_logs(env: Environment) -> list[str]:
     problems = []
     async for one in _under(env, "recovered-"):
         log = Log(env, one.name, one.log_id)
-        found = await log.objects.list(checkpoints.PREFIX)
-        if found and await checkpoints.examine(log, found[-1].name, env.runtime):
+        if await _holds_channels(env, log):
             problems.append(
                 f"log {log.name!r} holds channels, but an earlier release created it, and only the "
                 "metadata had its name. Restore a later snapshot of the metadata, or a backup"
             )
     return problems
+
+
+async def _holds_channels(env: Environment, log: Log) -> bool:
+    if found := await log.objects.list(checkpoints.PREFIX):
+        return await checkpoints.examine(log, found[-1].name, env.runtime) is not None
+    # A young log has no checkpoint yet. The first entry of any other log cannot be folded.
+    fold, tail = Fold(), await acknowledged_tail(env, log.name, log.log_id)
+    with suppress(Corrupt, InvalidRequest):
+        await checkpoints.fold_rest(log, fold, tail, checkpoints.Progress())
+    return bool(fold.vchannels)
 
 
 async def _read_log(env: Environment, records: StreamRecords, survey: Survey, name: str) -> None:
@@ -148,7 +172,7 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
             reserve=tuple(refs[checkpoints.KEPT :]),
             has_archive=record.has_archive or has_archive(fold),
         )
-    origin = None
+    origin = next((one for one in survey.noted.splits if one.cession.child == name), None)
     if fold.parent:
         with suppress(NotFound):
             origin = decode_origin(await log.objects.get(ORIGIN), where=f"{log.name} {ORIGIN}")

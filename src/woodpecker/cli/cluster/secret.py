@@ -1,6 +1,7 @@
 """``woodpecker cluster secret``, which prints, renews or requires the cluster's secret.
 
 The secret authenticates members to one another, and clients that cannot read the store.
+``woodpecker cluster open`` withdraws the demand for it that a repair has made as a precaution.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ if TYPE_CHECKING:
 
 
 def add_to(cluster: typer.Typer) -> None:
-    """Register the command; ``cluster``: the group of that name."""
+    """Register the commands; ``cluster``: the group of that name."""
     cluster.command("secret")(secret)
+    cluster.command("open")(open_service)
 
 
 def secret(
@@ -58,9 +60,8 @@ def secret(
 
 
 async def _work(client: Client, *, demand: bool, renew: bool) -> str:
-    from dataclasses import replace
-
     from woodpecker.app.streaming import access_of
+    from woodpecker.streaming.core.access.users import with_demand
 
     access = access_of(client)
     if not (await access.load()).secrets:
@@ -69,8 +70,28 @@ async def _work(client: Client, *, demand: bool, renew: bool) -> str:
         await access.renew_secret()
         await note(client, "members know one another by a new secret")
     if demand:
-        await access.change(lambda rules: replace(rules, demands_secret=True))
+        await access.change(with_demand)
         await note(client, "the cluster's secret is demanded")
     if demand or renew:
         warn_of_readable_secret(client.environment.catalog.store.url)
     return (await access.load()).secrets[0]
+
+
+def open_service(ctx: typer.Context) -> None:
+    """Admit clients without a login again, after a repair that could not tell whether they were.
+
+    It is refused if the service is known to have demanded logins.
+    """
+    session: Session = ctx.obj
+    text = "the store no longer demands logins"
+
+    async def work(client: Client) -> None:
+        from woodpecker.app.streaming import access_of
+
+        access = access_of(client)
+        if not (await access.load()).is_open:
+            await access.reopen()
+            await note(client, text)
+
+    session.with_client(work)
+    session.report({"done": text}, text)

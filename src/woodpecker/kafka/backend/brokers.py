@@ -15,8 +15,10 @@ from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
+from woodpecker.streaming.core.backup.notes import only_ids, with_ids
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import DescribeCluster
@@ -53,7 +55,9 @@ class BrokerList:
         env: Environment,
         node: str,
         of_other_stores: Callable[[Sequence[str]], Awaitable[set[str]]],
+        notes: ServiceNotes | None = None,
     ) -> None:
+        self._notes = notes
         self._of_other_stores = of_other_stores
         self._records = records
         self._env = env
@@ -89,9 +93,10 @@ class BrokerList:
         """
         self._addresses = addresses
         token = cluster_id or self._env.runtime.token()
+        earlier = await self._earlier_ids()
 
         def decide(before: KafkaBrokers | None) -> KafkaBrokers:
-            known = before or KafkaBrokers(cluster=token)
+            known = with_ids(before, earlier) or KafkaBrokers(cluster=token)
             return with_broker(known, self._node, tuple(addresses), first_id)
 
         seen = await self._records.load(KAFKA_BROKERS)
@@ -101,6 +106,15 @@ class BrokerList:
                 await self._records.put(KAFKA_BROKERS, seen.record, expect=seen.version)
             seen = await self._records.load(KAFKA_BROKERS)
         self._known = (await self._records.change(KAFKA_BROKERS, decide, seen=seen)).record
+        if self._notes is not None and only_ids(self._known) != earlier:
+            self._notes.update_soon()
+
+    async def _earlier_ids(self) -> KafkaBrokers | None:
+        """Return the ids that old metadata may lack [C602]. Only a start needs the bucket."""
+        if self._known.cluster:
+            return only_ids(self._known)
+        noted = await self._notes.settings() if self._notes else None
+        return noted.kafka if noted else None
 
     async def register_again(self) -> None:
         """Publish the addresses that a forgotten member has lost. Raises: as ``register``."""

@@ -21,6 +21,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     BroadcastKey,
@@ -71,6 +72,7 @@ _KINDS: dict[type[object], str] = {
     LayoutRecord: "slayout",
     CutRecord: "scut",
     StampRecord: "sstamp",
+    SettingsNote: "ssettings",
     RestoreRecord: "srestore",
     RestoredLog: "restoredlog",
 }

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import NotWritten, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.observability.names import Gauge
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -36,6 +36,7 @@ from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.frames import Report
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
@@ -138,7 +139,7 @@ class CoordinatorTerm:
             requests.AddPchannels: self._add_pchannels,
             Rebalance: self.rebalancer.rebalance,
             GetDefaultRetention: self.channels.defaults.get,
-            SetDefaultRetention: self._stamped(self.channels.defaults.set),
+            SetDefaultRetention: self._stamped(self._set_default),
             requests.Broadcast: self.broadcasts.broadcast,
             requests.GetBroadcast: self.broadcasts.get,
             requests.ListBroadcasts: self.broadcasts.list,
@@ -155,6 +156,16 @@ class CoordinatorTerm:
             return reply
 
         return handle
+
+    async def _set_default(self, request: SetDefaultRetention) -> object:
+        """Confirm a default only once it is noted, or a repair would bring back the last [C602]."""
+        context = self._context
+        reply = await self.channels.defaults.set(request)
+        try:
+            await ServiceNotes(context.records, context.stamps, context.runtime).update()
+        except (NotWritten, Unavailable) as error:
+            raise OutcomeUnknown(f"the default is set, but could not be noted: {error}") from error
+        return reply
 
     def missing_nodes(self) -> int:
         """Return how many more nodes are expected than are alive."""

@@ -69,6 +69,8 @@ AUTOSCALING = 8
 JOINS = 9
 # Older members would go on to copy the whole log.
 PARTIAL_ARCHIVES = 9
+# Older members write no stamps, so they could add a user without leaving a trace [C600].
+STAMPS = 9
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -9,12 +9,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from woodpecker.core.passes import KEY_BYTES, SALT_BYTES, key_text
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
+from woodpecker.streaming.core.backup.notes import Logins, logins_of, safe_rules
 from woodpecker.streaming.core.features import (
     ACLS_AND_PASSWORDS,
     GROUPS_AND_ISSUERS,
@@ -23,11 +24,12 @@ from woodpecker.streaming.core.features import (
     needs_level,
 )
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.stamps import Stamps
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
 KNOWN_MS = 3_000.0  # by then a change counts everywhere, unless a member cannot read the store
+CHECK_S = 0.5  # the longest that changed rules wait for a check of the stamps
 RENEW_MS = 15_000.0  # both secrets count for so long
 NEEDS_UPGRADE = "ACLs and passwords need feature level 5: run `woodpecker cluster upgrade`"
 
@@ -41,13 +43,14 @@ class AccessRecords:
     """
 
     def __init__(
-        self, records: StreamRecords, runtime: Runtime, stamps: Stamps | None = None
+        self, records: StreamRecords, runtime: Runtime, notes: ServiceNotes | None = None
     ) -> None:
-        self._stamps = stamps
+        self._notes = notes
         self._records = records
         self._runtime = runtime
         self._following: asyncio.Task[None] | None = None
         self._on_rules: Callable[[Rules], None] | None = None
+        self._applied: Logins | None = None  # what the rules say that this member goes by
         # With a thousand users, decoding and comparing the rules at each poll would pause the member.
         self._seen: Seen[Rules] | None = None
         # Without it, a slow poll could bring back the rules from before this member's own change.
@@ -64,9 +67,40 @@ class AccessRecords:
             higher feature level [C187] [C314] [C333].
         """
         rules = await self._store(decide)
-        if self._stamps is not None:
-            await self._stamps.stamp_if_possible()
+        if (notes := self._notes) is not None:
+            notes.remember(rules)
+            await notes.if_possible(notes.note_demand())
+            await notes.stamps.stamp_if_possible()
         return rules
+
+    async def make_safe(self) -> Rules:
+        """Store the demand for logins [C601] and the secret that the rules lack, if any.
+
+        Raises: as ``change``.
+        """
+        known, is_old = await self._notes.logins() if self._notes else (Logins.UNKNOWN, False)
+        if self._notes and known is Logins.UNKNOWN and is_old:
+            await self._notes.forget_open()
+        secret = self._new_secret()
+
+        def decide(before: Rules | None) -> Rules:
+            rules = safe_rules(before or Rules(), known, is_old=is_old)
+            return rules if rules.secrets else users.with_secret(rules, secret)
+
+        return (await self._records.change(ACCESS, decide)).record
+
+    async def reopen(self) -> None:
+        """Admit clients without a login again, after a repair that could not know of them.
+
+        Raises: InvalidRequest: logins are known to be demanded. StaleMetadata, and as ``change``.
+        """
+        if self._notes is None:
+            raise InvalidRequest("opening the service needs the credentials of its bucket")
+        await self._notes.stamps.check()
+        await self.make_safe()
+        await self.change(users.reopened)
+        await self._notes.update()
+        await self.wait_until_known()
 
     async def _store(self, decide: Callable[[Rules], Rules]) -> Rules:
         after = Rules()
@@ -90,8 +124,8 @@ class AccessRecords:
         async with self._applying:
             stored = await self._records.change(ACCESS, decided, before_write=check_level)
             self._seen = Seen(record=stored.record, version=stored.version)
-            if self._on_rules is not None:
-                self._on_rules(stored.record)
+            if not self._is_laxer(stored.record):
+                self._apply(stored.record)
         return stored.record
 
     async def set_password(self, name: str, text: str) -> Rules:
@@ -161,28 +195,48 @@ class AccessRecords:
         await self.stop()
         self._seen = await self._records.load(ACCESS)
         rules = self._seen.record or Rules()
-        if not rules.secrets:
-            secret = self._new_secret()
-            rules = await self._store(
-                lambda before: before if before.secrets else users.with_secret(before, secret)
-            )
-        on_rules(rules)
+        if rules.is_open or not rules.secrets:
+            rules = await self.make_safe()
         self._on_rules = on_rules
-        self._following = self._runtime.spawn(self._follow(on_rules), "follow who may do what")
+        self._apply(rules)
+        self._following = self._runtime.spawn(self._follow(), "follow who may do what")
 
     async def stop(self) -> None:
         """Follow no longer."""
         await cancel_and_wait(self._following)
         self._following = None
 
-    async def _follow(self, on_rules: Callable[[Rules], None]) -> None:
+    def _apply(self, rules: Rules) -> None:
+        if self._on_rules is not None:
+            self._applied = logins_of(rules)
+            self._on_rules(rules)
+            if self._notes is not None:
+                self._notes.remember(rules)
+
+    def _is_laxer(self, rules: Rules) -> bool:
+        """Whether these rules lack the demand for logins that this member goes by."""
+        was_closed = self._applied in (Logins.DEMANDED, Logins.UNKNOWN)
+        return was_closed and logins_of(rules) not in (Logins.DEMANDED, self._applied)
+
+    async def _reload(self) -> None:
+        before = self._seen
+        self._seen = await self._records.load(ACCESS, before)
+        if (rules := self._seen.record) is None:
+            raise NotFound("the metadata has lost them; run `woodpecker repair`")
+        if self._seen is not before and self._notes and self._applied is Logins.DEMANDED:
+            # If a restore has brought back a removed user, the service stops before it admits them.
+            with suppress(WoodpeckerError, TimeoutError):
+                async with asyncio.timeout(CHECK_S):
+                    await self._notes.stamps.check()
+        self._apply(await self.make_safe() if self._is_laxer(rules) else rules)
+
+    async def _follow(self) -> None:
         trouble = ""
         while True:
             await self._runtime.sleep_ms(FOLLOW_MS)
             try:
                 async with self._applying:
-                    self._seen = await self._records.load(ACCESS, self._seen)
-                    on_rules(self._seen.record or Rules())
+                    await self._reload()
                 trouble = ""
             except WoodpeckerError as error:
                 if str(error) != trouble:

@@ -26,6 +26,7 @@ from woodpecker.runtime.waves import together
 from woodpecker.storage.base import ObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS, STAMP
 from woodpecker.streaming.core.backup.stamps import (
+    NOTES_MARK,
     PREFIX,
     Stamp,
     StampRecord,
@@ -56,14 +57,16 @@ class Stamps:
         problem: why the service must not run, as last found, or "".
         listeners: are called when a problem appears.
         assignment: the record under which this process has last opened a log.
+        keys: those of the last listing, which include the service's notes.
     """
 
     def __init__(self, records: StreamRecords, objects: ObjectStore, runtime: Runtime) -> None:
         self.problem = ""
         self.listeners: list[Callable[[], None]] = []
         self.assignment: PchannelRecord | None = None
+        self.keys: frozenset[str] = frozenset()
+        self.objects = objects
         self._records = records
-        self._objects = objects
         self._runtime = runtime
         self._seen: Seen[StampRecord] = Seen(record=None, version=None)
         self._listed: list[Stamp] = []
@@ -92,8 +95,9 @@ class Stamps:
             record = self._record
 
         async def list_stamps() -> None:
-            async for page in self._objects.list(PREFIX):
-                listed.extend(stamps_in(one.key for one in page))
+            keys = [one.key async for page in self.objects.list(PREFIX) for one in page]
+            listed.extend(stamps_in(keys))
+            self.keys = frozenset(keys)
 
         await together(lambda read: read(), (load, list_stamps))
         if not covers(record, listed):
@@ -107,6 +111,11 @@ class Stamps:
             return ""
         what = "the streaming service's records lack changes of topics, logs or users"
         return str(stale_error(what, where=max(listed).key))
+
+    async def require_current(self) -> None:
+        """Like ``check``, but write nothing. Raises: StaleMetadata, Unavailable."""
+        if problem := await self.find_problem():
+            raise StaleMetadata(problem, where=STAMP.path)
 
     async def check(self, *, needs_bucket: bool = True, may_delete: bool = False) -> None:
         """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable.
@@ -145,7 +154,7 @@ class Stamps:
         except StaleMetadata:
             raise
         except WoodpeckerError as error:
-            text = f"the change could not be confirmed in {self._objects.url}: {error}"
+            text = f"the change could not be confirmed in {self.objects.url}: {error}"
             raise OutcomeUnknown(text) from error
 
     async def stamp_if_possible(self) -> None:
@@ -154,6 +163,8 @@ class Stamps:
             async with asyncio.timeout(PATIENCE_S):
                 await self.stamp()
         except (WoodpeckerError, TimeoutError) as error:
+            # A member stores the stamp once the bucket takes it.
+            self._owed = self._remembered and Stamp(*self._remembered)
             _log.warning(
                 "the change is stored, but a restore of older metadata could undo it unnoticed: %s",
                 str(error) or "the store is slow",
@@ -175,17 +186,17 @@ class Stamps:
         await with_retries(self._runtime, attempt, Unavailable, tries=TRIES)
 
     async def _write(self, number: int) -> None:
-        record = StampRecord(number=number, token=self._runtime.token())
+        record = StampRecord(number=number, token=self._runtime.token() + NOTES_MARK)
         version = await self._records.put(STAMP, record, expect=self._seen.version)
         self._seen = Seen(record=record, version=version)
         self._remember(record)
         with suppress(AlreadyExists):
-            await self._objects.create(Stamp(number, record.token).key, b"")
+            await self.objects.create(Stamp(number, record.token).key, b"")
         older = [one.key for one in self._listed if one.number < number]
         if len(older) >= DELETED_TOGETHER:
             self._listed = []
             with suppress(WoodpeckerError):
-                await self._objects.delete(older)
+                await self.objects.delete(older)
 
     def _remember(self, record: StampRecord) -> None:
         if self._remembered is None or self._remembered.number < record.number:
@@ -203,14 +214,14 @@ class Stamps:
             if (seen := await self._recall()) is None:
                 break
             number = (seen.record or StampRecord()).number + 1
-            record = StampRecord(number=number, token=self._runtime.token())
+            record = StampRecord(number=number, token=self._runtime.token() + NOTES_MARK)
             with suppress(Conflict):
                 await self._records.put(STAMP, record, expect=seen.version)
                 self._remember(record)
                 if self._owed is None:
                     _log.warning(
                         "until %s answers, a restore of older metadata could undo changes of topics and "
-                        "broadcasts unnoticed", self._objects.url,
+                        "broadcasts unnoticed", self.objects.url,
                     )  # fmt: skip
                 self._owed = self._remembered
                 return

@@ -25,6 +25,7 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.records import COUNTERS, NODES, PCHANNELS, POLICY
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Quota, Right, Rules
+from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     Assignment,
@@ -106,6 +107,7 @@ SAMPLES = [
     RESTORE,
     RESTORED_LOG,
     ISSUER_KEYS,
+    SettingsNote(),
     StampRecord(number=1, token="a"),
 ]
 
@@ -215,7 +217,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of later records are in tests/compatibility/golden.
-    for line, record in zip(lines, SAMPLES[:-9], strict=True):
+    for line, record in zip(lines, SAMPLES[:-10], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 

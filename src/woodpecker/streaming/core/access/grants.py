@@ -46,6 +46,13 @@ class Right(StrEnum):
     OPERATE = "operate"
 
 
+class LoginHold(StrEnum):
+    """Why logins are demanded although the metadata, which was old or lost, did not say so."""
+
+    USERS_LOST = "users-lost"
+    UNKNOWN = "unknown"
+
+
 class AccessVerdict(StrEnum):
     """The result of a permission check."""
 
@@ -163,6 +170,7 @@ class Rules:
         demands_secret: whether clients that are not users must know a secret. It is set when the
             first user is created or a group gets a rule, or by an operator.
         groups: the grants of the groups that tokens name.
+        hold: set together with ``demands_secret`` by a recovery, until an operator has acted [C601].
     """
 
     users: Mapping[str, User] = field(default_factory=dict)
@@ -171,6 +179,7 @@ class Rules:
     demands_secret: bool = False
     acls: tuple[Acl, ...] = ()
     groups: Mapping[str, tuple[Grant, ...]] = field(default_factory=dict)
+    hold: LoginHold | None = None
 
     @property
     def has_acls_or_passwords(self) -> bool:

@@ -22,6 +22,7 @@ from woodpecker.streaming.core.access.grants import (
     MOST_USERS,
     Grant,
     Key,
+    LoginHold,
     Password,
     Quota,
     Right,
@@ -75,7 +76,22 @@ def with_user(
         raise InvalidRequest(f"there are {MOST_USERS} users, which is the limit")
     user = replace(user, certificate=certificate or user.certificate)
     all_grants = _joined(f"user {name}", user.grants, grants)
-    return replace(_with(rules, replace(user, grants=all_grants)), demands_secret=True)
+    return with_demand(_with(rules, replace(user, grants=all_grants)))
+
+
+def with_demand(rules: Rules) -> Rules:
+    """Demand logins from now on, which also ends the hold of a recovery."""
+    return replace(rules, demands_secret=True, hold=None)
+
+
+def reopened(rules: Rules) -> Rules:
+    """Withdraw a demand that a recovery has made as a precaution [C601]. Raises: InvalidRequest."""
+    if not rules.is_open and rules.hold is not LoginHold.UNKNOWN:
+        raise InvalidRequest(
+            "this service has been told to demand logins, which cannot be undone: give its clients "
+            "keys with `woodpecker user add NAME`"
+        )
+    return replace(rules, demands_secret=False, hold=None)
 
 
 def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
@@ -163,7 +179,7 @@ def with_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
         )
     # Like a first user, a group closes the service.
     has_group = any(acl.group for acl in acls)
-    return replace(rules, acls=found, demands_secret=rules.demands_secret or has_group)
+    return replace(with_demand(rules) if has_group else rules, acls=found)
 
 
 def without_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
@@ -215,7 +231,7 @@ def _with_group(rules: Rules, group: str, grants: tuple[Grant, ...]) -> Rules:
     groups = {name: held for name, held in {**rules.groups, group: grants}.items() if held}
     if len(groups) > MOST_GROUPS:
         raise InvalidRequest(f"{MOST_GROUPS} groups have grants, which is the limit")
-    return replace(rules, groups=_sorted(groups), demands_secret=True)
+    return replace(with_demand(rules), groups=_sorted(groups))
 
 
 def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:

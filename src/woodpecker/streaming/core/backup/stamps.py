@@ -20,6 +20,8 @@ from typing import NamedTuple
 from woodpecker.lazy_dataclasses import dataclass
 
 PREFIX = "stamps/"
+# Versions that keep the service's notes add this to the 32 random digits of a token [C600].
+NOTES_MARK = "01"
 _KEY = re.compile(rf"{PREFIX}([0-9]{{20}})-([0-9a-f]+)")
 
 
@@ -47,6 +49,11 @@ class StampRecord:
 def stamps_in(keys: Iterable[str]) -> list[Stamp]:
     """Return the stamps among these keys."""
     return [Stamp(int(found[1]), found[2]) for key in keys if (found := _KEY.fullmatch(key))]
+
+
+def keeps_notes(stamp: Stamp) -> bool:
+    """Return whether the version that wrote this stamp also writes the service's notes."""
+    return stamp.token[32:] == NOTES_MARK
 
 
 def covers(record: StampRecord, stamps: Iterable[Stamp]) -> bool:

@@ -1,0 +1,192 @@
+"""Writes and reads the service's notes in the bucket. ``core/backup/notes.py`` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable
+from contextlib import suppress
+
+from woodpecker.client.environment import Environment
+from woodpecker.codec.records import digest_of
+from woodpecker.core.costs import is_billed
+from woodpecker.errors import Corrupt, NotFound, NotWritten, Unavailable, WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.storage.creating import ensure_object
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup import notes
+from woodpecker.streaming.core.backup.notes import Logins, SettingsNote
+from woodpecker.streaming.core.features import STAMPS
+from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.metadata.stamps import (
+    LIST_MS,
+    PATIENCE_S,
+    POLL_MS,
+    TRIES,
+    Stamps,
+    stamps_of,
+)
+from woodpecker.streaming.metadata.store import StreamRecords
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class ServiceNotes:
+    """One process's access to the notes. Its methods raise the errors of both stores.
+
+    Attributes:
+        has_seen_demand: whether this process has ever had rules that demand logins for good.
+    """
+
+    def __init__(self, records: StreamRecords, stamps: Stamps, runtime: Runtime) -> None:
+        self.has_seen_demand = False
+        self.stamps = stamps
+        self._records = records
+        self._runtime = runtime
+        self._is_demand_noted = False
+        self._due = asyncio.Event()
+
+    # --- reading ---
+
+    async def logins(self) -> tuple[Logins, bool]:
+        """Return what is known apart from the metadata, and whether the metadata is old."""
+        is_old = bool(await self.stamps.find_problem())
+        known = Logins.DEMANDED if self.has_seen_demand else notes.logins_in(self.stamps.keys)
+        return known, is_old
+
+    async def settings(self) -> SettingsNote | None:
+        """Return the newest note of the settings, or None if there is none that can be read."""
+        for _ in range(TRIES):
+            await self.stamps.find_problem()
+            with suppress(NotFound):
+                return await self._read_settings(notes.settings_in(self.stamps.keys))
+        raise self._contended()
+
+    async def _read_settings(self, keys: list[str]) -> SettingsNote | None:
+        if not keys:
+            return None
+        objects = self.stamps.objects
+        data, _ = await objects.get(keys[-1])
+        try:
+            return codec.decode(bytes(data), SettingsNote, where=f"{objects.url}/{keys[-1]}")
+        except Corrupt as error:
+            _log.warning("a damaged note is ignored, and members write it again: %s", error)
+            return None
+
+    # --- writing ---
+
+    def remember(self, rules: Rules) -> None:
+        """Take note of the rules that this process has read or written."""
+        if not self.has_seen_demand and notes.logins_of(rules) is Logins.DEMANDED:
+            self.has_seen_demand = True
+            self._due.set()
+
+    async def note_demand(self) -> None:
+        """Note the demand for logins that this process has seen, if any [C600]."""
+        if self._is_demand_noted or not self.has_seen_demand or notes.DEMANDED in self.stamps.keys:
+            return
+        try:
+            await self._create(notes.DEMANDED)
+        except NotWritten:
+            # A full bucket still deletes, and without any note a repair demands logins too.
+            await self.forget_open()
+            raise
+        self._is_demand_noted = True
+
+    async def forget_open(self) -> None:
+        """Delete a note that is no longer believed, because the next stamp would vouch for it."""
+        await self.stamps.objects.delete([notes.OPEN])
+
+    async def update(self) -> None:
+        """Write the notes that are missing or outdated. Raises: StaleMetadata."""
+        await self.note_demand()
+        # Another process may note what it has read earlier, so every write is followed by a look.
+        for _ in range(TRIES):
+            await self.stamps.require_current()
+            keys = self.stamps.keys
+            await self._note_logins(keys)
+            with suppress(NotFound):
+                if not await self._note_settings(notes.settings_in(keys)):
+                    break
+        else:
+            raise self._contended()
+        if not notes.are_current(keys):
+            await self.stamps.stamp()
+
+    async def _note_logins(self, keys: frozenset[str]) -> None:
+        if notes.DEMANDED in keys:
+            return
+        rules = (await self._records.load(codec.ACCESS)).record or Rules()
+        self.remember(rules)
+        if self.has_seen_demand:
+            self._is_demand_noted = False
+            await self.note_demand()
+        elif rules.is_open and notes.OPEN not in keys and await find_level(self._records) >= STAMPS:
+            await self._create(notes.OPEN)
+
+    async def _note_settings(self, keys: list[str]) -> bool:
+        """Return whether a new note was necessary [C602]."""
+        noted = await self._read_settings(keys)
+        stored = (await self._records.load(codec.KAFKA_BROKERS)).record
+        kafka = notes.with_ids(stored, noted.kafka if noted else None)
+        splits = (await load_layout(self._records)).splits
+        wanted = SettingsNote(
+            kafka=notes.only_ids(kafka) if kafka else None,
+            defaults=(await self._records.load(codec.TOPIC_DEFAULTS)).record,
+            splits=max(splits, noted.splits if noted else (), key=len),
+        )
+        if wanted == noted or (not keys and wanted == SettingsNote()):
+            return False
+        data = codec.encode(wanted, nonce="0" * 32)
+        await self._create(notes.next_settings(keys, digest_of(data)), data)
+        if keys:
+            with suppress(WoodpeckerError):
+                await self.stamps.objects.delete(keys)
+        return True
+
+    async def _create(self, key: str, data: bytes = b"") -> None:
+        await ensure_object(self.stamps.objects, self._runtime, key, data)
+
+    def _contended(self) -> Unavailable:
+        return Unavailable(f"the notes in {self.stamps.objects.url} keep changing: try again")
+
+    async def if_possible(self, writing: Awaitable[None]) -> None:
+        """Wait briefly for a note whose change must also work without the bucket."""
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                await writing
+        except (WoodpeckerError, TimeoutError) as error:
+            self._due.set()
+            _log.warning(
+                "a repair would not know of this change until a member has noted it in %s: %s",
+                self.stamps.objects.url,
+                str(error) or "the store is slow",
+            )
+
+    def update_soon(self) -> None:
+        """Have ``follow`` update the notes."""
+        self._due.set()
+
+    async def follow(self) -> None:
+        """Keep the notes up to date for a member, until cancelled."""
+        # A process may have died between a change and its note. Where looking for that costs
+        # money, it is left to the next start of a member.
+        pause_s = None if is_billed(self._records.store.url) else LIST_MS / 1000
+        while True:
+            self._due.clear()
+            try:
+                await self.update()
+            except WoodpeckerError as error:
+                _log.debug("the service's notes cannot be written yet: %s", error)
+                await self._runtime.sleep_ms(POLL_MS)
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await self._due.wait()
+
+
+def notes_of(env: Environment) -> ServiceNotes:
+    """Return a new view of the notes of an open store."""
+    return ServiceNotes(StreamRecords(env.catalog.store, env.runtime), stamps_of(env), env.runtime)
