@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -21,12 +22,16 @@ from woodpecker.app.backup.records import (
 from woodpecker.client.client import Client
 from woodpecker.client.continuation import is_unused_continuation
 from woodpecker.client.deletion import finish_deletions
+from woodpecker.client.environment import Environment
 from woodpecker.client.export import Start, read_start
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
+from woodpecker.client.notes import name_notes
 from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import envelope
+from woodpecker.codec.notes import NAMES
 from woodpecker.core.ids import Kind
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
@@ -34,6 +39,7 @@ from woodpecker.streaming.core.backup.ends import may_have_committed
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD, LayoutRecord, log_of
 from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
 CUT_TRIES = 4
@@ -45,6 +51,8 @@ CAVEAT = (
 IN_JOURNALS = (
     "its newest entries are only in the members' journals: start the members, and back up again"
 )
+
+_log = logging.getLogger("woodpecker.backup")
 
 T = TypeVar("T")
 
@@ -80,6 +88,11 @@ class Plan:
         self._stored = StreamRecords(self._env.catalog.store, self._env.runtime)
         self._values: Values = {}
         self._held: dict[str, tuple[Log, AsyncExitStack]] = {}
+
+    @property
+    def log_ids(self) -> set[str]:
+        """The ids of the logs that are held."""
+        return {log.log_id for log, _ in self._held.values()}
 
     async def choose(self, stack: AsyncExitStack) -> None:
         """Hold the logs until ``stack`` ends, and choose their ends at a cut if there can be one."""
@@ -226,7 +239,27 @@ async def planning(client: Client) -> AsyncIterator[Plan]:
     async with AsyncExitStack() as stack:
         plan = Plan(client)
         await plan.choose(stack)
+        await _refuse_old_metadata(client.environment, plan.log_ids)
         yield plan
+
+
+async def _refuse_old_metadata(env: Environment, known: Container[str]) -> None:
+    """Check that the plan lacks no topic or log that the metadata has forgotten [C605]."""
+    if not env.has_rights:
+        return
+    await stamps_of(env).require_current()
+
+    async def check(key: str) -> None:
+        try:
+            await env.staleness.check_noted(key)
+        except StaleMetadata:
+            raise
+        except Corrupt as error:
+            # The plan has reported a damaged manifest, and the other logs are still worth a backup.
+            _log.warning("a log's note cannot be compared with the metadata: %s", error)
+
+    named = await name_notes(env, NAMES)
+    await in_pool(check, [key for one, key in named.items() if one not in known], TAILS_AT_ONCE)
 
 
 async def _logs_to_copy(client: Client, records: StreamRecords, used: Container[str]) -> list[str]:

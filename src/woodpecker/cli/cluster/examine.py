@@ -33,6 +33,7 @@ from woodpecker.rpc.credentials import SCHEME, nodes_of
 from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.url import parse_store_url
+from woodpecker.streaming.metadata.stamps import stamps_of
 
 NODE_TIMEOUT_MS = 3_000
 SERVICE_TIMEOUT_S = 15
@@ -152,6 +153,8 @@ async def _examine_store(session: Session, found: Findings) -> None:
             count = len(await client.list_logs())
             await _examine_service(session, client, found)
             await check_all(client.environment)
+            if client.environment.has_rights:
+                await stamps_of(client.environment).require_current()
         found.add("store", ok=True, detail=f"a Woodpecker store with {count} logs")
         await _examine_etcd(session, found)
     except NotFound:
