@@ -17,7 +17,7 @@ from woodpecker.storage.local_files import TEMP_PREFIX
 from woodpecker.testing.internal.faults.archive_kills import check_what_is_left
 from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
 from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.load import record_of
+from woodpecker.testing.internal.rig.native_clients import record_of
 from woodpecker.testing.internal.rig.plan import ALL, ORDERS, TRIMMED
 
 # Every message fills a block, and a few seconds of a partition fill a slice.
@@ -147,7 +147,7 @@ async def _trim(run, load):
 
 async def _check_files(run, directory, load):
     """Neither a trimmed message nor an unfinished upload stays in the store."""
-    marks = {name.encode() + b" " for *_, name, _ in load.history.rows("trimmed")}
+    marks = {name.encode() + b" " for _, _, _, name, *_ in load.history.rows("trimmed")}
     kept = (await load.read([TRIMMED])).native[TRIMMED, 0][0].name.encode() + b" "
 
     def having(marks):

@@ -133,7 +133,7 @@ async def _partitions(client, load):
 
 def _check_that_nothing_was_repeated(run, history):
     """The checker allows these two, but no client has died here."""
-    jobs = Counter(name for *_, name in history.rows("got", JOBS, QUEUE))
+    jobs = Counter(name for _, _, _, name, *_ in history.rows("got", JOBS, QUEUE))
     run.check(set(jobs.values()) == {1}, f"each job is delivered once: {jobs.most_common(3)}")
     ledger = {Sent(LEDGER, *row).transaction for row in history.rows("sent?", LEDGER)}
     refused = ledger & history.values("committed?") & history.values("aborted")

@@ -11,7 +11,7 @@ from woodpecker.app.backup import back_up, cutting
 from woodpecker.streaming import Standalone
 from woodpecker.testing.internal.rig import checker
 from woodpecker.testing.internal.rig.history import Rows
-from woodpecker.testing.internal.rig.load import record_of
+from woodpecker.testing.internal.rig.native_clients import record_of
 from woodpecker.testing.internal.rig.plan import EXPIRING, STATE
 
 
@@ -48,7 +48,7 @@ class Backup:
         for one in checker.violations(self._load.plan, Rows(tried + self._promises), contents):
             self._run.report.violations.append(replace(one, text=f"{self.path.name}: {one.text}"))
         names = {one.name for records in contents.native.values() for one in records}
-        names |= {name for *_, name, _ in Rows(self._promises).rows("trimmed")}
+        names |= {name for _, _, _, name, *_ in Rows(self._promises).rows("trimmed")}
         kept = defaultdict(list)
         for sent in checker.promised(history):
             if sent.topic not in (STATE, EXPIRING):

@@ -6,8 +6,16 @@ from contextlib import closing
 
 import pytest
 
-from woodpecker.testing.internal.rig.checker import Contents, Record, violations
-from woodpecker.testing.internal.rig.history import TOMBSTONE, History, Label, Rows, Sent, label_of
+from woodpecker.testing.internal.rig.checker import Contents, violations
+from woodpecker.testing.internal.rig.history import (
+    TOMBSTONE,
+    History,
+    Label,
+    Record,
+    Rows,
+    Sent,
+    label_of,
+)
 from woodpecker.testing.internal.rig.plan import JOBS, ORDERS, QUEUE, STATE, SUBSCRIPTION, Plan
 
 PLAN = Plan(clients=("kafka", "subscription", "queue", "copies"), partitions=1, is_ordered=True)
@@ -53,6 +61,26 @@ def reading(topic, reader, events):
 )  # fmt: skip
 def test_messages(names, broken):
     assert rules(acked(ORDERS, "ab") + tried(ORDERS, "c"), stored(ORDERS, names)) == broken
+
+
+@pytest.mark.parametrize("headers", ["", "a=01", "b= a=01", "a=02 b=", "a=01 b"])
+def test_headers_are_stored_and_delivered_as_they_were_sent(headers):
+    rows = acked(ORDERS, "a", headers="a=01 b=")
+    good, bad = ({(ORDERS, 0): [Record(0, "a", "key", one)]} for one in ("a=01 b=", headers))
+    assert not rules(rows, good, kafka=good)
+    assert rules(rows, bad, kafka=bad) == {"headers"}
+    assert rules(rows, good, kafka=bad) == {"agreement"}
+    rows += [("opened", "1"), ("got", ORDERS, SUBSCRIPTION, "1", 0, 0, "a", headers)]
+    assert rules(rows, good) == {"headers"}
+
+
+def test_a_timestamp_stays_whether_the_producer_or_the_server_chose_it():
+    good, bad = ({(ORDERS, 0): [Record(0, "a", "key", "", one)]} for one in (5, 6))
+    delivery = [("opened", "1"), ("got", ORDERS, SUBSCRIPTION, "1", 0, 0, "a", "", 5)]
+    for rows in acked(ORDERS, "a", timestamp_ms=5), acked(ORDERS, "a") + delivery:
+        assert not rules(rows, good, kafka=good)
+        assert rules(rows, bad, kafka=bad) == {"timestamp"}
+        assert rules(rows, good, kafka=bad) == {"agreement"}
 
 
 def test_a_producer_without_idempotence_may_repeat_but_not_lose():

@@ -28,7 +28,8 @@ from woodpecker.testing.internal.faults.leftovers import leftovers
 from woodpecker.testing.internal.rig.cluster import BUSY, Cluster, Member
 from woodpecker.testing.internal.rig.command import flag, scenario
 from woodpecker.testing.internal.rig.history import TOMBSTONE
-from woodpecker.testing.internal.rig.load import Load, record_of
+from woodpecker.testing.internal.rig.load import Load
+from woodpecker.testing.internal.rig.native_clients import record_of
 from woodpecker.testing.internal.rig.plan import ALL, EXPIRING, STATE, TRIMMED
 from woodpecker.testing.internal.rig.run import Run
 

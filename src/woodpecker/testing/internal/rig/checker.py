@@ -5,22 +5,14 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise
-from typing import NamedTuple
+from itertools import pairwise, starmap
 
-from woodpecker.testing.internal.rig.history import DOOMED, TOMBSTONE, Got, Rows, Sent
+from woodpecker.testing.internal.rig.history import DOOMED, TOMBSTONE, Got, Record, Rows, Sent
 from woodpecker.testing.internal.rig.plan import COPIES, EXPIRING, JOBS, ORDERS, QUEUE, STATE, Plan
 from woodpecker.testing.violation import Violation
 
 # A sound job may have bad luck with each of its workers, but that must stay rare.
 MOST_UNLUCKY, MOST_UNLUCKY_SHARE = 20, 0.02
-
-
-class Record(NamedTuple):
-    offset: int | None
-    name: str
-    key: str
-
 
 Partitions = dict[tuple[str, int], list[Record]]
 Findings = Iterator[tuple[str, str, object]]
@@ -63,7 +55,7 @@ def undelivered(plan: Plan, history: Rows) -> Findings:
     due, got = defaultdict(set), defaultdict(set)
     for sent in promised(history):
         due[sent.topic].add(sent.name)
-    for one in map(Got._make, history.rows("got")):
+    for one in starmap(Got, history.rows("got")):
         got[one.topic, one.reader].add(one.name)
     for topic, reader in (pair for client in plan.clients for pair in plan.readers(client)):
         missing = due[topic] - got[topic, reader]
@@ -78,10 +70,18 @@ def _whom(sent: Sent) -> str:
     return f"{sent.writer.partition('/')[0] or 'acks=1'} in {sent.topic}"
 
 
+def _changes(whom: str, noted: Sent | Got, stored: Record) -> Findings:
+    if noted.headers not in (None, stored.headers):
+        yield "headers", whom, (noted, stored)
+    if noted.timestamp_ms not in (None, stored.timestamp_ms):
+        yield "timestamp", whom, (noted, stored)
+
+
 class _Checker:
     def __init__(self, plan: Plan, history: Rows, contents: Contents) -> None:
         self._plan, self._history, self._contents = plan, history, contents
         self._sent = {(one.topic, one.name): one for one in map(Sent._make, history.rows("sent?"))}
+        self._got = list(starmap(Got, history.rows("got")))
         self._promised = set(promised(history))
         # What was read just before it was trimmed is judged as if it were still stored.
         self._stored: Partitions = defaultdict(list)
@@ -96,7 +96,7 @@ class _Checker:
     def findings(self) -> Findings:
         for check in (
             self._topics, self._records, self._losses, self._keys, self._transactions,
-            self._copied, self._deliveries, self._repeats, self._jobs,
+            self._copied, self._deliveries, self._repeats, self._jobs, self._fields,
         ):  # fmt: skip
             yield from check()
         rows = self._history.in_order()
@@ -137,6 +137,20 @@ class _Checker:
                     elif ranks[sent] < last.get(sent.writer, 0):
                         yield "order", _whom(sent), record
                     last[sent.writer] = ranks[sent]
+
+    def _fields(self) -> Findings:
+        """Each message keeps its headers in their order, and its timestamp, whoever chose that."""
+        stored = {
+            (*place, one.offset, one.name): one
+            for place, records in self._stored.items()
+            for one in records
+        }
+        for (topic, *_), one in stored.items():
+            if sent := self._sent.get((topic, one.name)):
+                yield from _changes(_whom(sent), sent, one)
+        for got in self._got:
+            if record := stored.get((got.topic, got.partition, got.offset, got.name)):
+                yield from _changes(f"{got.reader} of {got.topic}", got, record)
 
     def _losses(self) -> Findings:
         """Each acknowledged message is stored, at the offset that its producer was told."""
@@ -205,7 +219,7 @@ class _Checker:
         }
         reached: Counter[tuple[str, int]] = Counter()
         last: dict[tuple[str, int, str], int] = {}
-        for got in map(Got._make, self._history.rows("got")):
+        for got in self._got:
             whom = f"{got.reader} of {got.topic}"
             rank = ranks.get((got.topic, got.partition, got.offset, got.name))
             if rank is None:

@@ -22,12 +22,15 @@ from woodpecker.testing.internal.rig.history import (
     Got,
     History,
     Label,
+    Record,
     Sent,
+    headers_text,
     label_of,
 )
 from woodpecker.testing.internal.rig.plan import JOBS, STATE, Plan
 
 KEYS_PER_BURST = 5
+HEADERS = ("trace", "source", "version")
 # A job is of the first kind whose period divides its number, counted from the FIRST_BAD job.
 PERIODS = {DEADLY: 2003, SLOW: 1009, REJECTED: 101, FAILING: 53, FLAKY: 17}
 FIRST_BAD = 5
@@ -60,10 +63,11 @@ class Client:
         return life
 
     def got(
-        self, topic: str, reader: str, life: str, partition: int, offset: int | None, value: bytes
+        self, topic: str, reader: str, life: str, partition: int, record: Record, value: bytes
     ) -> Label:
         label = label_of(value)
-        self.history.note("got", *Got(topic, reader, life, partition, offset, label.name))
+        seen = record.offset, record.name, record.headers, record.timestamp_ms
+        self.history.note("got", *Got(topic, reader, life, partition, *seen))
         self.progress(f"{reader} {topic} {partition}", label.sent_s)
         return label
 
@@ -80,7 +84,7 @@ class Writer:
         self._numbers = itertools.count()
 
     def next(
-        self, partition: int, transaction: str = "", name: str = ""
+        self, partition: int, transaction: str = "", name: str = "", timestamp_ms: int | None = None
     ) -> tuple[Sent, bytes | None]:
         """Note that a new message is about to be sent, and return it with its value."""
         plan, number = self._client.plan, next(self._numbers)
@@ -91,7 +95,12 @@ class Writer:
             name if is_single else f"{self._role}-{random.randrange(KEYS_PER_BURST * plan.burst)}"
         )
         key = _key_in(partition, plan.partitions, stem)
-        sent = Sent(self.topic, partition, name, key, self._name, transaction, kind)
+        # Messages without headers take shorter paths through the server, so many have none.
+        names = random.sample(HEADERS, 0 if kind == TOMBSTONE else random.choice((0, 0, 1, 3)))
+        headers = headers_text((one, random.randbytes(random.randrange(9))) for one in names)
+        sent = Sent(
+            self.topic, partition, name, key, self._name, transaction, kind, headers, timestamp_ms
+        )
         self._client.history.note("sent?", *sent)
         value = Label(name, kind, time.monotonic()).value(
             random.randbytes(random.choice(plan.sizes))

@@ -9,7 +9,7 @@ the response. The load writes these rows:
     offset[?] GROUP OFFSET              transaction offset GROUP TRANSACTION OFFSET
     opened LIFE                         got (the fields of ``Got``)
     done JOB                            dead JOB
-    confirmed TOPIC READER NAME...      trimmed TOPIC PARTITION OFFSET NAME KEY
+    confirmed TOPIC READER NAME...      trimmed TOPIC PARTITION (the fields of ``Record``)
     progress CLIENT LANE BEGAN ENDED    error CLIENT TEXT
     writers ended                       drained
     stalled CLIENT
@@ -38,7 +38,10 @@ DOOMED = FAILING, REJECTED, DEADLY = "failing", "rejected", "deadly"
 
 
 class Sent(NamedTuple):
-    """A message. One without a ``writer`` may be stored twice, and in any order."""
+    """A message. One without a ``writer`` may be stored twice, and in any order.
+
+    Only Kafka's producers choose a timestamp.
+    """
 
     topic: str
     partition: int
@@ -47,10 +50,34 @@ class Sent(NamedTuple):
     writer: str
     transaction: str = ""
     kind: str = GOOD
+    headers: str = ""
+    timestamp_ms: int | None = None
+
+    @property
+    def pairs(self) -> list[tuple[str, bytes]]:
+        parts = (one.partition("=") for one in self.headers.split())
+        return [(name, bytes.fromhex(value)) for name, _, value in parts]
+
+
+class Record(NamedTuple):
+    """A message as a reader finds it. The timestamp of a native producer's message is its tick."""
+
+    offset: int | None
+    name: str
+    key: str
+    headers: str = ""
+    timestamp_ms: int | None = None
+
+
+def headers_text(pairs: Iterable[tuple[str, bytes | None]]) -> str:
+    return " ".join(name if value is None else f"{name}={value.hex()}" for name, value in pairs)
 
 
 class Got(NamedTuple):
-    """A delivery. The earliest releases tell native readers no offset."""
+    """A delivery. The earliest releases tell native readers no offset.
+
+    The worker in Java notes neither headers nor timestamps.
+    """
 
     topic: str
     reader: str
@@ -58,6 +85,8 @@ class Got(NamedTuple):
     partition: int
     offset: int | None
     name: str
+    headers: str | None = None
+    timestamp_ms: int | None = None
 
 
 class Label(NamedTuple):

@@ -26,9 +26,9 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
-from woodpecker.testing.internal.rig.checker import Partitions, Record
+from woodpecker.testing.internal.rig.checker import Partitions
 from woodpecker.testing.internal.rig.client import Client, Writer, is_doomed, new_name
-from woodpecker.testing.internal.rig.history import label_of
+from woodpecker.testing.internal.rig.history import Record, headers_text, label_of
 from woodpecker.testing.internal.rig.plan import (
     COPIES,
     COUNTERS,
@@ -45,6 +45,8 @@ LEDGER_TIMEOUT_MS = 900_000
 # Copiers are paused for both less and more than these two.
 COPIER_SESSION_MS, COPIER_TIMEOUT_MS = 6_000, 10_000
 MOST_STALLS = 100
+# Timestamps lie up to this far back, so they differ from the server's time and are out of order.
+MOST_AGE_MS = 200
 
 
 def _consumer(plan: Plan, group: str, more: dict[str, Any] | None = None) -> Any:
@@ -74,7 +76,11 @@ def _send(
     client: Client, producer: Any, writer: Writer, partition: int,
     *, transaction: str = "", name: str = "", lane: str = "",
 ) -> None:  # fmt: skip
-    began_s, (sent, value) = time.monotonic(), writer.next(partition, transaction, name)
+    began_s, timestamp_ms = (
+        time.monotonic(),
+        int(time.time() * 1000) - random.randrange(MOST_AGE_MS),
+    )
+    sent, value = writer.next(partition, transaction, name, timestamp_ms)
 
     def delivered(error: object, message: Any) -> None:
         if error is None:
@@ -84,7 +90,15 @@ def _send(
         elif sent.writer and not transaction:
             client.history.note("error", client.name, str(error))
 
-    producer.produce(sent.topic, value, sent.key, partition=partition, on_delivery=delivered)
+    producer.produce(
+        sent.topic,
+        value,
+        sent.key,
+        partition=partition,
+        headers=sent.pairs,
+        timestamp=timestamp_ms,
+        on_delivery=delivered,
+    )
 
 
 def produce(client: Client, topic: str, number: int = 0, among: int = 1) -> None:
@@ -170,11 +184,17 @@ def transact(client: Client, log: int) -> None:
         client.ending.wait(0 if plan.open_s else random.uniform(1, 3) * plan.pace_s)
 
 
+def _record_of(message: Any) -> Record:
+    name, key = label_of(message.value()).name, (message.key() or b"").decode()
+    headers = headers_text(message.headers() or ())
+    return Record(message.offset(), name, key, headers, message.timestamp()[1])
+
+
 def _got(client: Client, reader: str, life: str, message: Any) -> bool:
     if message is None or message.error():
         return False
     client.got(
-        message.topic(), reader, life, message.partition(), message.offset(), message.value()
+        message.topic(), reader, life, message.partition(), _record_of(message), message.value()
     )
     return True
 
@@ -339,8 +359,7 @@ def read(plan: Plan, topics: Collection[str]) -> Partitions:
             for one in consumer.consume(1000, 0.1):
                 place = one.topic(), one.partition()
                 if one.error() is None:
-                    key = (one.key() or b"").decode()
-                    found[place].append(Record(one.offset(), label_of(one.value()).name, key))
+                    found[place].append(_record_of(one))
                 elif one.error().code() == KafkaError._PARTITION_EOF:  # noqa: SLF001  it is public
                     unread.discard(place)
                 elif one.error().name() in ("_BAD_MSG", "_BAD_COMPRESSION"):

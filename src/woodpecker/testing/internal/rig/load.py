@@ -18,12 +18,12 @@ import msgspec
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming import Message
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.policy import Compaction
 from woodpecker.testing.internal.rig import checker
-from woodpecker.testing.internal.rig.checker import Contents, Partitions, Record
-from woodpecker.testing.internal.rig.history import History, label_of
+from woodpecker.testing.internal.rig.checker import Contents, Partitions
+from woodpecker.testing.internal.rig.history import History
+from woodpecker.testing.internal.rig.native_clients import record_of
 from woodpecker.testing.internal.rig.plan import (
     ALL,
     DEAD_LETTERS,
@@ -276,8 +276,3 @@ class Load:
         for outcome in ("committed", "aborted"):
             counts[f"transactions {outcome}"] += len(self.history.rows(outcome))
         await self.check()
-
-
-def record_of(message: Message) -> Record:
-    label = label_of(None if message.is_tombstone else message.payload)
-    return Record(message.offset, label.name, (message.key or b"").decode())

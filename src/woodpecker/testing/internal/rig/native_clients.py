@@ -13,6 +13,7 @@ from woodpecker.errors import Aborted, Fenced
 from woodpecker.streaming import Message, SharedMessage, SharedSubscription, Subscription
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.unpacking import TIME
 from woodpecker.testing.internal.rig.client import Client, Writer, is_doomed, new_name
 from woodpecker.testing.internal.rig.history import (
     DEADLY,
@@ -21,6 +22,8 @@ from woodpecker.testing.internal.rig.history import (
     REJECTED,
     SLOW,
     Label,
+    Record,
+    headers_text,
     label_of,
 )
 from woodpecker.testing.internal.rig.plan import (
@@ -45,7 +48,9 @@ async def produce(client: Client, channel: Channel) -> None:
     async def send(producer: Producer, partition: int) -> None:
         sent, value = writer.next(partition)
         await producer.submit(
-            Message.tombstone(sent.key) if value is None else Message(value, key=sent.key)
+            Message.tombstone(sent.key)
+            if value is None
+            else Message(value, key=sent.key, properties=sent.pairs)
         )
         client.history.note("sent", sent.topic, sent.name, None)
 
@@ -71,7 +76,7 @@ async def transact(client: Client, channel: Channel, partition: int) -> None:
             async with producer.transaction() as transaction:
                 for _ in range(PARTS):
                     sent, value = writer.next(partition, name)
-                    await transaction.send(value or b"", key=sent.key)
+                    await transaction.send(value or b"", key=sent.key, properties=sent.pairs)
                 if is_doomed(next(numbers)):
                     raise _OnPurpose
                 history.note("committed?", name)
@@ -90,8 +95,17 @@ async def transact(client: Client, channel: Channel, partition: int) -> None:
             await asyncio.sleep(2 * client.plan.pace_s)
 
 
+def record_of(message: Message) -> Record:
+    label = label_of(None if message.is_tombstone else message.payload)
+    pairs = () if message.is_tombstone else message.pairs
+    headers = headers_text((name.decode(), value) for name, value in pairs if name != TIME)
+    key = (message.key or b"").decode()
+    timestamp_ms = int(message.properties.get(TIME, message.tick // 1000))
+    return Record(message.offset, label.name, key, headers, timestamp_ms)
+
+
 def _got(client: Client, topic: str, reader: str, life: str, message: Message) -> Label:
-    return client.got(topic, reader, life, message.partition, message.offset, message.payload)
+    return client.got(topic, reader, life, message.partition, record_of(message), message.payload)
 
 
 async def follow(client: Client, channel: Channel) -> None:
