@@ -11,7 +11,8 @@ In these three kinds, seeds that end in 0, 2, 5 or 7 also split logs (in ``strea
 without a theme), and some of their clients behave like releases that know nothing of splits. Two of
 every twenty seeds of the kind ``kafka`` give some topics mode ``quorum``, and also kill journals.
 Another one breaks a link or the way to the store for a minute, and checks who steps aside
-(``kafka_sim/ward.py``).
+(``kafka_sim/ward.py``). Two more kill leaders within purges, joins and compactions
+(``kafka_sim/rewrites.py``).
 
 ``--mutants`` plants each mutant in turn, and fails unless these seeds catch nine in ten.
 ``--tries N`` limits the seeds for each. The six mutants that no seed catches are listed with their

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from woodpecker.testing.internal.kafka_sim.plan import STRIKES as KAFKA_STRIKES
+from woodpecker.testing.internal.kafka_sim.rewrites import KILLS as KILLS_OF_REWRITES
 from woodpecker.testing.internal.stream_sim.plan import STRIKES as STREAM_STRIKES
 from woodpecker.testing.sim.mutants import planted
 from woodpecker.testing.sim.plan import KAFKA, NODE_STRIKES, QUEUE, STREAM
@@ -95,6 +96,7 @@ KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
     "records deleted",
     "topic deleted",
     "feature level raised",
+    *KILLS_OF_REWRITES,
 )
 
 QUEUE_ACTIONS = (  # the same, of work queues

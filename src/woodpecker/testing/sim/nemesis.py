@@ -64,7 +64,7 @@ class Nemesis:
         self._replace = replace
         self._ambushed = ambushed
         self._trap: _Trap | None = None
-        self._countdowns: dict[str, tuple[int, Fault, str]] = {}
+        self._countdowns: dict[str, tuple[int, Fault, str, Callable[[], None]]] = {}
         self.sleepers: dict[str, Machine] = {}
         self._late_sleepers: set[str] = set()
         for server in world.servers:
@@ -185,9 +185,19 @@ class Nemesis:
 
     # --- ambushes ---
 
-    def ambush(self, machine: Machine, requests: int, fault: Fault, what: str = "") -> None:
-        """Kill or stop a machine once it has made this many more requests that begin with ``what``."""
-        self._countdowns[machine.name] = requests, fault, what
+    def ambush(
+        self,
+        machine: Machine,
+        requests: int,
+        fault: Fault,
+        what: str = "",
+        then: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Kill or stop a machine once it has made this many more requests that begin with ``what``.
+
+        ``then`` is called if it comes to that.
+        """
+        self._countdowns[machine.name] = requests, fault, what, then
 
     def before(self, process: Process, what: str) -> None:
         """See ``line.Ambush``."""
@@ -198,10 +208,11 @@ class Nemesis:
         self._spring(process, what, is_before=False)
         if process.name in self._countdowns and what.startswith(self._countdowns[process.name][2]):
             machine = self._world.machines[process.name]
-            requests, fault, counted = self._countdowns.pop(process.name)
+            requests, fault, counted, then = self._countdowns.pop(process.name)
             if requests:
-                self.ambush(machine, requests - 1, fault, counted)
+                self.ambush(machine, requests - 1, fault, counted, then)
             elif self._can_be_struck(machine):
+                then()
                 self._strike_at_request(machine, fault, f"after {what}")
 
     def _spring(self, process: Process, what: str, *, is_before: bool) -> None:

@@ -53,3 +53,15 @@ def test_every_changed_byte_is_noticed():
         damaged[at] ^= 1
         with pytest.raises(Corrupt):
             read(damaged, stored)
+
+
+def test_a_joined_slice_has_the_latest_timestamp_of_any_part():
+    parts, rows = [], []
+    for entry in ENTRIES:
+        writer = SliceWriter(1, 200, NONE)
+        writer.add(entry)
+        part, (index, *_) = writer.finish(7, 0)
+        parts.append(part)
+        rows += decode_index(index, part)
+    joined, _ = slices.joined_slice(1, parts, rows, 8, 0)
+    assert joined.newest_ms == max(one.newest_ms for one in ENTRIES) > ENTRIES[-1].newest_ms

@@ -19,7 +19,7 @@ KEPT = "kept"
 TRANSACTION_TIMEOUT_MS = 3_000
 COMPACTION_LAG_MS = 2_000
 MIXED_SEEDS = (9, 15)  # of every twenty; the second also splits logs
-AILING_SEED, JOINING_SEED = 16, 11  # of every twenty
+AILING_SEED = 16  # of every twenty
 
 
 @dataclass(slots=True, kw_only=True)
@@ -36,6 +36,7 @@ class KafkaPlan(stream_plan.Plan):
         ailment: a lasting fault of ``ailments.py``, which takes the place of all other faults.
         victim: who has it: a "member", the "coordinator" or "everybody".
         relapses: whether it comes back after its victim has recovered.
+        kills_rewrites: whether leaders are killed within purges, joins and compactions.
     """
 
     topics: tuple[Topic, ...] = ()
@@ -48,6 +49,7 @@ class KafkaPlan(stream_plan.Plan):
     ailment: str = ""
     victim: str = ""
     relapses: bool = False
+    kills_rewrites: bool = False
 
 
 def draw(seed: int) -> KafkaPlan:
@@ -55,7 +57,7 @@ def draw(seed: int) -> KafkaPlan:
     if seed % 20 == AILING_SEED:
         return _draw_ailing(seed)
     plan = draw_without_theme(seed)
-    if theme := _joins if seed % 20 == JOINING_SEED else THEMES.get(seed % 10):
+    if theme := RARE_THEMES.get(seed % 20) or THEMES.get(seed % 10):
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan)
     return plan
@@ -140,10 +142,22 @@ def _joins(plan: KafkaPlan) -> None:
     plan.settings = stream_plan.with_joins(plan.settings)
 
 
+def _rewrites(plan: KafkaPlan) -> None:
+    """Slices are purged, joined and compacted all the time, and leaders die in the middle of it."""
+    _calm(plan)
+    compacted = Topic(name="compacted", is_compacted=True)
+    plan.topics = (Topic(name=KEPT), Topic(name="cut", partitions=2, is_cut=True), compacted)
+    plan.strikes, plan.kills_rewrites, plan.users = (), True, "kpgr"
+    plan.admin_s, plan.tombstone_ms, plan.active_s = 0.5, 3_000, 30.0
+    plan.settings = stream_plan.with_joins(plan.settings)
+
+
 # By the last digit of the seed. A theme brings together what would rarely meet by chance.
 THEMES = {
     1: _abandoned, 2: _heirs, 3: _tombstones, 4: _expiring, 6: _abandoned, 7: _heirs, 8: _successors,
 }  # fmt: skip
+# By the seed modulo 20. These take precedence.
+RARE_THEMES = {11: _joins, 14: _rewrites, 17: _rewrites}
 
 
 def draw_without_theme(seed: int) -> KafkaPlan:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from typing import Any
 
 from woodpecker.streaming.codec.records import FEATURES
@@ -15,6 +16,7 @@ from woodpecker.testing.internal.kafka_sim.judge import Judge
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger
 from woodpecker.testing.internal.kafka_sim.plan import KafkaPlan, draw
 from woodpecker.testing.internal.kafka_sim.readers import KafkaReader, NativeReader
+from woodpecker.testing.internal.kafka_sim.rewrites import killing_rewrites
 from woodpecker.testing.internal.kafka_sim.user import User
 from woodpecker.testing.internal.kafka_sim.ward import Ward
 from woodpecker.testing.internal.kafka_sim.writers import (
@@ -81,7 +83,8 @@ class KafkaCourse(Course):
             self.start(f"{letter}{number}")
         async with asyncio.timeout(REST_S):
             await self._ledger.has_topics.wait()
-        await (self.ward.run() if plan.ailment else self._suffer_with_journals())
+        with killing_rewrites(town, self._nemesis) if plan.kills_rewrites else nullcontext():
+            await (self.ward.run() if plan.ailment else self._suffer_with_journals())
         await self.heal()
         if not await self.rest("o", *USERS):
             return
