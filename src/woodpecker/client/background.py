@@ -11,6 +11,7 @@ from itertools import islice
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import drop_dead_files, finish_deletions, is_import
 from woodpecker.client.environment import Environment
+from woodpecker.client.noting import note_journals
 from woodpecker.client.paging import spill
 from woodpecker.client.retention import apply_retention, drop_trimmed
 from woodpecker.client.sealing import first_to_seal, hand_over, seal_log
@@ -244,6 +245,8 @@ class BackgroundWorker:
             if sweep:
                 self._next_sweep_ms = now_ms + SWEEP_MS * (0.75 + self._env.runtime.random() / 2)
             await self._plan(sweep=sweep)
+            if sweep:
+                await note_journals(self._env)
         elif self._ticks % LOCAL_TICKS == 1:
             await self._maintain_local_files()
 

@@ -202,6 +202,7 @@ class Client:
         if self._worker is not None:
             await self._worker.stop()
         if self._environment is not None:
+            await self._environment.pending_notes.close()
             self._environment.is_closed = True
             await self._closer()
 

@@ -12,7 +12,8 @@ from itertools import chain
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
-from woodpecker.client.notes import complete_notes
+from woodpecker.client.notes import complete_anchor
+from woodpecker.client.option_notes import is_noted
 from woodpecker.codec import keys
 from woodpecker.codec.endmark import is_mark_size
 from woodpecker.codec.keys import BlockKey, PageKey, RegisterKey, SealedKey
@@ -53,7 +54,9 @@ async def collect_log(
     with env.observer.span(Span.GC, log=name):
         if not files_only:
             search = await env.staleness.check_log(manifest)
-            await complete_notes(env, manifest, search.notes)
+            if not await is_noted(env, manifest, search.notes):
+                await env.pending_notes.write(manifest)
+            await complete_anchor(env, manifest, search.notes)
         for storage in manifest.storages:
             count += await _collect_files(env, manifest, storage)
             if not files_only:

@@ -34,6 +34,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.metadata.serials import clear_serial
 from woodpecker.observability.names import Counter, Event
 
 TAKE_OVER_TRIES = 8
@@ -192,6 +193,7 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
         count += await _delete_objects(env, grave.log_id, storage, keep_fence=not is_due)
         count += await _drop_files(env, grave.log_id, storage)
     await cursors_of(env).purge(grave.log_id)
+    await clear_serial(env.catalog.store, env.runtime, keys.OPTIONS + grave.log_id)
     await env.standby_calls.records.remove(grave.log_id)
     env.observer.count(Counter.GC_DELETED, count)
     if is_due and count == 0:  # a complete pass found nothing left

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import field
 
 from woodpecker.client.heartbeats import CallListener
+from woodpecker.client.option_notes import PendingNotes
 from woodpecker.client.staleness import StalenessGuard
 from woodpecker.client.stores import Stores
 from woodpecker.client.written_index import WrittenIndexes
@@ -67,10 +68,12 @@ class Environment(Stores):
     levels: Levels = field(init=False)
     senders: Senders = field(init=False)
     standby_calls: CallListener = field(init=False)
+    pending_notes: PendingNotes = field(init=False)
     staleness: StalenessGuard = field(init=False)
 
     def __post_init__(self) -> None:
-        self.staleness = self.catalog.guard = StalenessGuard(self)
+        self.pending_notes = PendingNotes(self, self.observer)
+        self.staleness = self.catalog.guard = StalenessGuard(self, self.pending_notes)
         self.levels = Levels(self.observer)
         self.senders = Senders(self.runtime)
         self.standby_calls = CallListener(self.catalog, self.runtime)

@@ -11,7 +11,7 @@ from woodpecker.codec import keys, notes
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.keeping import FORGET_ALL, floor_of
 from woodpecker.core.manifest import Manifest, Segment
-from woodpecker.core.staleness import Evidence, Stage
+from woodpecker.core.staleness import Evidence, Stage, moment_of
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.base import KeepsSegments
@@ -36,6 +36,8 @@ class Search:
         notes: the log's notes.
         locations: where later segments may have been written.
         is_conclusive: False if silent nodes or a missing buffer may hide acknowledged entries.
+        answered: the nodes that responded.
+        may_have_switched: the log seems to have gone on in mode ``quorum`` after this manifest.
     """
 
     def __init__(self, env: Stores, manifest: Manifest) -> None:
@@ -44,9 +46,16 @@ class Search:
         self.found: list[Evidence] = []
         self.notes: list[notes.NoteKey] = []
         self.is_conclusive = True
+        self.answered: tuple[str, ...] = ()
+        self.may_have_switched = False
         self.locations = [self._location_of(manifest)]
         if (last := manifest.open_segment) is not None:
             self._add((last.kind, manifest.storages[last.storage]))
+
+    @property
+    def has_journals(self) -> bool:
+        """Whether later segments may have been written to journals."""
+        return any(kind is Kind.QUORUM for kind, _ in self.locations)
 
     def _location_of(self, manifest: Manifest) -> Location:
         storage = manifest.storages[manifest.storage]
@@ -83,10 +92,14 @@ class Search:
                     raise
 
     async def _follow_moves(self) -> None:
+        has_returned = any(note.key == notes.moved(self._manifest) for note in self.notes)
         for note in self.notes:
             is_elsewhere = note.kind == notes.MOVED and note.key != notes.moved(self._manifest)
             if is_elsewhere and (moved := await read_note(self._env, note.key)) is not None:
                 self._add(self._location_of(moved))
+                if moved.options.mode is Kind.QUORUM:
+                    then, now = moment_of(moved), moment_of(self._manifest)
+                    self.may_have_switched |= then > now or (then == now and not has_returned)
 
     async def _list_sealed(self, storage: str) -> None:
         log_id = self._manifest.log_id
@@ -119,6 +132,7 @@ class Search:
                 manifest.log_id, manifest.next_segment_id, is_thorough=is_thorough
             )
             self.is_conclusive &= survey.is_conclusive
+            self.answered += survey.answered
             if survey.last is not None:
                 self.found.append(Evidence(Stage.OPENED, survey.last, survey.where))
             if survey.floor:
@@ -167,5 +181,5 @@ def _evidence_in(note: notes.NoteKey, where: str) -> Iterator[Evidence]:
         # It is written before the CAS that drops the segments, so it does not prove that one.
         yield Evidence(Stage.TRIMMED, note.seq - 1, where)
         yield Evidence(Stage.CLOSED, note.first_segment - 1, where)
-    elif note.kind != notes.MOVED:
+    elif note.kind in (notes.DELETED, notes.IMPORTED):
         yield Evidence(Stage.DELETED if note.kind == notes.DELETED else Stage.IMPORTED, 0, where)

@@ -3,7 +3,7 @@
 [L39] A log's name is noted before the log is created, a new mode or storage before it is used, and a
 trim or a deletion before it removes data. Otherwise nothing would contradict an old manifest once the
 data is gone, or lies where that manifest does not lead. If a trim cannot be noted, the last
-closed segment stays.
+closed segment stays. If a name cannot, its note follows as those of ``option_notes.py`` do.
 """
 
 from __future__ import annotations
@@ -128,7 +128,9 @@ def possible_moves(manifest: Manifest) -> dict[str, Manifest]:
 async def rewrite_note(env: Stores, key: str, manifest: Manifest) -> None:
     """Replace a damaged note. That of any anchor gives way to that of the manifest's anchor."""
     await env.places.objects("").delete([key])
-    if not key.startswith(notes.plain(manifest.log_id, notes.ANCHOR)):
+    if (note := notes.parse(key)) is not None and note.kind == notes.OPTIONS:
+        await write_note(env, notes.options(manifest, note.number), manifest)
+    elif not key.startswith(notes.plain(manifest.log_id, notes.ANCHOR)):
         await write_note(env, key, manifest)
     elif manifest.anchor.first_segment:
         await write_note(env, notes.anchor(manifest), manifest)
@@ -146,12 +148,9 @@ async def name_notes(env: Stores, prefix: str) -> dict[str, str]:
     }
 
 
-async def complete_notes(env: Stores, manifest: Manifest, listed: Sequence[notes.NoteKey]) -> None:
-    """Add the notes that older versions and clients without access leave out, and delete outdated ones."""
+async def complete_anchor(env: Stores, manifest: Manifest, listed: Sequence[notes.NoteKey]) -> None:
+    """Note the last trim if an older version has left that out, and delete outdated notes of trims."""
     objects = env.places.objects("")
-    key = notes.name_prefix(manifest.name) + manifest.log_id
-    if await objects.head(key) is None:
-        await try_note(env, key, manifest)
     anchors = sorted(one.key for one in listed if one.kind == notes.ANCHOR)
     key = notes.anchor(manifest)
     is_missing = manifest.anchor.first_segment > 0 and key > max(anchors, default="")

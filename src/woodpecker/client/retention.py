@@ -14,6 +14,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.holds import held_from
 from woodpecker.client.kept import on_kept
 from woodpecker.client.notes import try_note
+from woodpecker.client.option_notes import check_options, list_options
 from woodpecker.client.reader_start import tail
 from woodpecker.codec import notes
 from woodpecker.codec.holds import holders_of
@@ -122,6 +123,8 @@ async def apply_retention(env: Environment, manifest: Manifest, *, store_ms: int
                 manifest.name, abs(store_ms - own_ms) / 1000,
             )  # fmt: skip
     if target is not None and target > manifest.trim_point:
+        # A restore may have brought back a shorter retention, and changed nothing else [C580].
+        await check_options(env, manifest, await list_options(env, manifest.log_id))
         return (await _trim_held(env, manifest, target, manifest.next_seq)).trim_point
     if manifest.trim_pending is not None:
         await _withdraw(env, manifest)

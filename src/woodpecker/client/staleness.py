@@ -10,22 +10,23 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
 from woodpecker.client.evidence import Search
 from woodpecker.client.notes import name_notes, read_note, write_note
+from woodpecker.client.option_notes import BUCKET_S, PendingNotes, adopt_number, check_options
 from woodpecker.client.stores import Stores
 from woodpecker.codec import notes
 from woodpecker.core import commands, staleness
+from woodpecker.core.costs import is_billed
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
-from woodpecker.core.staleness import Progress, Stage
-from woodpecker.errors import WoodpeckerError
+from woodpecker.core.staleness import Progress, Stage, StaleMetadata
+from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 
 RECENT_MS = staleness.RESTORE_MS
-# A log that can be written without the bucket waits no longer than this for it.
-BUCKET_S = 2.0
 # A log that has been forgotten only costs another search.
 REMEMBERED_LOGS = 32_768
 
@@ -40,6 +41,7 @@ class _Known:
     checked_ms: float | None = None
     is_conclusive: bool = True
     is_suspect: bool = False
+    lacks_note: bool = False
     token: str = ""
 
 
@@ -50,14 +52,16 @@ class StalenessGuard:
         only_warns: whether a check logs its error instead. Only a read-only client may set it.
     """
 
-    def __init__(self, env: Stores) -> None:
+    def __init__(self, env: Stores, pending: PendingNotes) -> None:
         self.only_warns = False
         self._env = env
+        self._pending = pending
         self._known: OrderedDict[str, _Known] = OrderedDict()
 
     async def check(self, name: str) -> None:
         """Check the log with this name or, if there is none, that none has been forgotten."""
-        await self._check_record(name, (await self._env.catalog.load_unchecked(name)).manifest)
+        manifest = (await self._env.catalog.load_unchecked(name)).manifest
+        await self._check_record(name, manifest, needs_bucket=False)
 
     async def check_log(self, manifest: Manifest, *, is_thorough: bool = False) -> Search:
         """Check one log, and require an answer from its buckets."""
@@ -88,6 +92,9 @@ class StalenessGuard:
             await search.in_buckets()
         await search.in_buffers()
         await self._conclude(manifest, search)
+        if search.may_have_switched and not search.is_conclusive and not self.only_warns:
+            self._of(manifest.name).checked_ms = None
+            raise _unanswered(manifest.name)
 
     async def check_unless_recent(self, manifest: Manifest, *, to_read: bool = False) -> None:
         """Check a log, unless that was just done or this client is writing its open segment.
@@ -101,20 +108,33 @@ class StalenessGuard:
                 return
         await self.check_in_use(manifest)
 
-    async def check_name(self, name: str, manifest: Manifest | None) -> None:
-        """Check that no log with this name has data, except those that ``manifest`` accounts for."""
-        for log_id, key in (await name_notes(self._env, notes.name_prefix(name))).items():
-            if log_id not in staleness.known_ids(manifest):
-                await self.check_noted(key)
+    async def check_name(
+        self, name: str, manifest: Manifest | None, *, needs_bucket: bool = True
+    ) -> bool:
+        """Check that no log with this name has data, except those that ``manifest`` accounts for.
 
-    async def check_noted(self, key: str) -> None:
+        Returns: whether the bucket has answered.
+        """
+        named = None
+        async with self._despite_outage(needs_bucket=needs_bucket):
+            named = await name_notes(self._env, notes.name_prefix(name))
+        for log_id, key in (named or {}).items():
+            if log_id not in staleness.known_ids(manifest):
+                search = await self.check_noted(key)
+                if search and search.has_journals and not (search.is_conclusive or search.found):
+                    raise _unanswered(name)
+        return named is not None
+
+    async def check_noted(self, key: str) -> Search | None:
         """Check that the metadata knows the log in a name's note, if that log has any data."""
         if (noted := await read_note(self._env, key)) is None:
-            return
+            return None
         search = await self.search(noted)
         is_imported = any(one.stage is Stage.IMPORTED for one in search.found)
         if is_imported or not staleness.is_reservation(noted):
             await self._judge(noted, search)
+            return search
+        return None
 
     # --- called by the catalog ---
 
@@ -127,6 +147,8 @@ class StalenessGuard:
     ) -> None:
         """Check a manifest that has gone back, and from then on every one until a check succeeds."""
         known = self._of(name)
+        if manifest is not None and manifest.awaits_journals:
+            self._refuse(name, staleness.closed_error(name))
         if known.is_suspect or (before is not None and staleness.has_gone_back(before, manifest)):
             known.is_suspect, known.checked_ms = True, None
             await self._check_record(name, manifest)
@@ -146,8 +168,12 @@ class StalenessGuard:
         """Make the check [L38] and write the note [L39] that must precede a command's CAS."""
         name, known = after.name, self._of(after.name)
         if found is None or found.log_id != after.log_id:
-            await self.check_name(name, found)
-            await write_note(self._env, notes.name_prefix(name) + after.log_id, after)
+            needs_bucket = not isinstance(command, commands.CreateLog)
+            known.lacks_note = True
+            if await self.check_name(name, found, needs_bucket=needs_bucket):
+                async with self._despite_outage(needs_bucket=needs_bucket):
+                    await write_note(self._env, notes.name_prefix(name) + after.log_id, after)
+                    known.lacks_note = False
             known.checked_ms = self._env.runtime.monotonic_ms()
             return
         match command:
@@ -162,7 +188,25 @@ class StalenessGuard:
             case commands.AlterLog():
                 await self._before_alter(found, after)
 
+    async def after_change(self, found: Manifest | None, after: Manifest) -> None:
+        """Write the notes that follow a command's CAS [C580]."""
+        if found is None or found.log_id != after.log_id:
+            if self._of(after.name).lacks_note:
+                self._pending.add(after)
+        elif _changes_options(found, after):
+            await self._pending.write(after)
+
     # --- internals ---
+
+    @asynccontextmanager
+    async def _despite_outage(self, *, needs_bucket: bool) -> AsyncIterator[None]:
+        """Leave the block if the bucket fails or hangs, unless the metadata is in it too."""
+        if needs_bucket or is_billed(self._env.catalog.store.url):
+            yield
+            return
+        with suppress(TimeoutError, WoodpeckerError):
+            async with asyncio.timeout(BUCKET_S):
+                yield
 
     async def _before_alter(self, found: Manifest, after: Manifest) -> None:
         if notes.moved(after) == notes.moved(found):
@@ -170,16 +214,27 @@ class StalenessGuard:
         else:
             # There is no check, because a log must be able to leave a storage that has failed.
             await write_note(self._env, notes.moved(after), after)
+        if self._env.has_rights and _changes_options(found, after):
+            async with self._despite_outage(needs_bucket=False):
+                await adopt_number(self._env, found)
 
-    async def _check_record(self, name: str, manifest: Manifest | None) -> None:
+    async def _check_record(
+        self, name: str, manifest: Manifest | None, *, needs_bucket: bool = True
+    ) -> None:
         if manifest is None or manifest.deleting:
-            await self.check_name(name, manifest)
+            await self.check_name(name, manifest, needs_bucket=needs_bucket)
         if manifest is not None and not manifest.is_tombstone:
             await self.check_log(manifest)
 
     async def _conclude(self, manifest: Manifest, search: Search) -> None:
+        if manifest.awaits_journals:
+            self._refuse(manifest.name, staleness.closed_error(manifest.name))
         if staleness.first_unknown(manifest, manifest.log_id, search.found) is not None:
             await self._judge(manifest, search)
+        try:
+            await check_options(self._env, manifest, search.notes)
+        except StaleMetadata as error:
+            self._refuse(manifest.name, error)
         known = self._of(manifest.name)
         known.checked_ms = self._env.runtime.monotonic_ms()
         known.is_conclusive = search.is_conclusive
@@ -195,6 +250,9 @@ class StalenessGuard:
             f"log {name!r}: {evidence}, but {catalog.store.url} does not know that",
             where=evidence.where,
         )
+        self._refuse(name, error)
+
+    def _refuse(self, name: str, error: StaleMetadata) -> None:
         if not self.only_warns:
             known = self._of(name)
             known.is_suspect, known.checked_ms = True, None
@@ -209,3 +267,14 @@ class StalenessGuard:
                 self._known.popitem(last=False)
         self._known.move_to_end(name)
         return known
+
+
+def _changes_options(found: Manifest, after: Manifest) -> bool:
+    return (found.options, found.storage) != (after.options, after.storage)
+
+
+def _unanswered(name: str) -> Unavailable:
+    return Unavailable(
+        f"the bucket shows that log {name!r} may have entries in journals, which the metadata does not "
+        "know, and too few journals respond. Start them, or run `woodpecker repair`"
+    )

@@ -12,6 +12,8 @@ Metadata store (keys may lie in the same bucket as the objects):
 ``meta/nodes/!<node>``                              ... while its process lives, in etcd only
 ``meta/proofs/<process>``                           tokens by which others see that a process has this store
 ``meta/backup``                                     when the last successful backup began
+``meta/options/<log id>``                           number of the last note of a log's options
+``meta/holds/<name>``                               a repair may have left this log on hold
 ==================================================  ===============================================
 
 Object store, relative to its root prefix:
@@ -23,7 +25,8 @@ Object store, relative to its root prefix:
 ``probe/health-<node>-<number>``                    short-lived object by which a member tests the store
 ``<log id>/<segment>/<number>``                     block or end mark of a segment of kind object
 ``<log id>/sealed/<segment>-<end seq>-<digest>``    sealed segment
-``<log id>/sealed/note-<kind>``                     note of a trim, move, import or deletion (``notes.py``)
+``<log id>/sealed/note-<kind>``                     note of options, a trim, move, import or deletion (``notes.py``)
+``journals/<node>/<incarnation>``                   empty note of a journal that may hold entries
 ``names/<xx>/<digest of name>-<log id>``            note of a log's name and first options
 ``<log id>/pages/<level>-<first>-<last>-<digest>``  page of older segments
 ``<log id>/registers/end-<segment>-<digest>``       register at the end of that segment, too large
@@ -58,6 +61,8 @@ ALIVE = "!"
 PROOFS = "meta/proofs/"
 RESTORE = "meta/restore"
 LAST_BACKUP = "meta/backup"
+OPTIONS = "meta/options/"
+HOLDS = "meta/holds/"
 
 _HEX = re.compile(r"[0-9a-f]{32}\Z")
 _OBJECT = re.compile(

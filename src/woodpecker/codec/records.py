@@ -36,8 +36,8 @@ MAX_REGISTER_BYTES = 64 << 20
 MAX_CURSOR_DATA_BYTES = 64 << 10
 
 _FORMATS = {  # the newest that this version reads
-    "manifest": 3, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
-    "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1,
+    "manifest": 4, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
+    "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1, "serial": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -97,6 +97,14 @@ class LastBackup:
         return max(0.0, now_us / 1e6 - self.started_ms / 1e3)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Serial:
+    """A number in the metadata, with a token that is new for every write."""
+
+    number: int = 0
+    token: str = ""
+
+
 class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Exists in a store that was restored from a backup, or is being restored [C229].
 
@@ -127,6 +135,7 @@ _CURSOR = Decoder(Cursor)
 _NODE = Decoder(NodeRecord)
 _DISK = Decoder(DiskState)
 _STORE = Decoder(StoreMarker)
+_SERIAL = Decoder(Serial)
 _TOKENS = Decoder(Tokens)
 _LAST_BACKUP = Decoder(LastBackup)
 _HEARTBEATS = Decoder(Heartbeats)
@@ -156,11 +165,15 @@ def encode_manifest(value: Manifest) -> bytes:
     plain = msgspec.to_builtins(value)
     plain["register"] = _pack_register(value.register)
     plain["anchor"]["register"] = _pack_register(value.anchor.register)
+    if not value.awaits_journals:
+        del plain["awaited"]
     return encode("manifest", plain, MAX_RECORD_BYTES, format_number=_manifest_format(value))
 
 
 def _manifest_format(value: Manifest) -> int:
     """Return the lowest format whose readers know every field that they must not ignore."""
+    if value.awaits_journals:
+        return 4
     if value.has_indexed:
         return 3
     return 1 if value.options.max_cost_per_month is None else 2
@@ -293,6 +306,16 @@ def encode_last_backup(value: LastBackup) -> bytes:
 def decode_last_backup(data: Buffer, *, where: str = "last backup") -> LastBackup:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("lastbackup", data, _LAST_BACKUP, MAX_RECORD_BYTES, where)
+
+
+def encode_serial(value: Serial) -> bytes:
+    """Encode a serial number. Raises: nothing."""
+    return encode("serial", msgspec.to_builtins(value), MAX_RECORD_BYTES)
+
+
+def decode_serial(data: Buffer, *, where: str = "serial") -> Serial:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("serial", data, _SERIAL, MAX_RECORD_BYTES, where)
 
 
 def encode_heartbeats(value: Heartbeats) -> bytes:

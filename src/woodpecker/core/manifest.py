@@ -237,6 +237,8 @@ class Manifest:
     deleted_at_ms: int | None = None
     graves: tuple[Grave, ...] = ()
     losses: tuple[Loss, ...] = ()
+    # Set while a repair waits for journals, to those that it knew of. This needs record format 4.
+    awaited: tuple[Member, ...] | None = None
 
     pages: tuple[PageRef, ...] = ()
     segments: tuple[Segment, ...] = ()
@@ -252,6 +254,11 @@ class Manifest:
     def is_tombstone(self) -> bool:
         """Whether the log is deleted. A new log with the same name may replace this record."""
         return self.deleted_at_ms is not None
+
+    @property
+    def awaits_journals(self) -> bool:
+        """Whether a repair has closed the log until its journals have answered [C582]."""
+        return self.awaited is not None and not (self.deleting or self.is_tombstone)
 
     def owned_by(self, log_id: str, epoch: int, token: str) -> bool:
         """Whether the writer (log_id, epoch, token) still owns the log: all three must match."""

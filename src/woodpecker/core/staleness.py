@@ -33,6 +33,15 @@ def stale_error(what: str, *, where: str) -> StaleMetadata:
     )
 
 
+def closed_error(name: str) -> StaleMetadata:
+    """Return the error for a log that waits for its journals [C582]."""
+    return StaleMetadata(
+        f"log {name!r} is closed until its journals have answered, because they may hold its newest "
+        "entries. Start all members or LogStore nodes, and run `woodpecker repair` again",
+        where=name,
+    )
+
+
 class Stage(StrEnum):
     """What has happened to a log, or to a segment or seq, as a template for messages."""
 
@@ -98,6 +107,22 @@ def _shows(manifest: Manifest, evidence: Evidence) -> bool:
         Stage.TRIMMED: manifest.trim_point,
     }
     return evidence.number < reached[evidence.stage]
+
+
+def lacks_options(*, noted: int, recorded: int, are_equal: bool) -> bool:
+    """Whether the newest note of a log's options proves that the metadata is old [C580].
+
+    Args:
+        noted, recorded: the note's number, and the one that was read from the metadata afterwards.
+        are_equal: whether the manifest has the note's options. A difference alone proves nothing,
+            because a note follows its change, and older versions write none.
+    """
+    return recorded < noted and not are_equal
+
+
+def moment_of(manifest: Manifest) -> tuple[int, int, int]:
+    """Order the manifests and notes of one log. A later one never has a lower value."""
+    return manifest.epoch, manifest.timestamp_us, manifest.trim_point
 
 
 def may_be_forgotten(unconfirmed_ms: float, *, has_evidence: bool) -> bool:

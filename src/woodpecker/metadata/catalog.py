@@ -58,6 +58,7 @@ class Guard(Protocol):
     async def before_change(
         self, found: Manifest | None, command: Command, after: Manifest
     ) -> None: ...
+    async def after_change(self, found: Manifest | None, after: Manifest) -> None: ...
 
 
 class Catalog:
@@ -195,6 +196,8 @@ class Catalog:
         assert manifest is not None
         if self.guard is not None:
             self.guard.remember(manifest)
+            if planned is not None:
+                await self.guard.after_change(planned[0], manifest)
         return manifest
 
 

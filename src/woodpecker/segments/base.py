@@ -214,13 +214,14 @@ class Survey:
     Attributes:
         last: the highest of the segments asked for that was certainly opened, if any.
         floor: all segments below it were sealed or removed.
-        silent: the nodes that did not respond.
+        answered, silent: the nodes that did and did not respond.
         is_conclusive: no acknowledged block can have been overlooked.
     """
 
     where: str
     last: int | None
     floor: int = 0
+    answered: tuple[str, ...] = ()
     silent: tuple[str, ...] = ()
     is_conclusive: bool = True
 

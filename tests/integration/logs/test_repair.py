@@ -147,6 +147,8 @@ def test_a_change_of_mode_is_followed(tmp_path, monkeypatch):
     store.ok("log", "alter", "orders", "--mode", "file")
     store.write(b"a")
     store.put_back()
+    # Version 0.4.0 notes only the move.
+    next(store.path.glob("objects/*/sealed/note-options-*")).unlink()
     with monkeypatch.context() as mutant:
         mutant.setattr(Search, "_follow_moves", lambda _: asyncio.sleep(0))
         assert store.ok("read", "orders") == b""

@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
+from woodpecker.app.repair.log_holds import Journals
 from woodpecker.app.repair.report import Findings
+from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import keeper_of
 from woodpecker.client.notes import name_notes, read_note
@@ -58,29 +60,13 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
     named = await name_notes(env, notes.NAMES)
     manifests = await all_manifests(env)
     known = {log_id for manifest in manifests for log_id in known_ids(manifest)}
-
-    async def is_stale(manifest: Manifest) -> bool:
-        try:
-            search = await env.staleness.check_log(manifest, is_thorough=True)
-            if manifest.log_id not in known:
-                await env.staleness.check_noted(named[manifest.log_id])
-        except StaleMetadata:
-            return True
-        except WoodpeckerError as error:
-            findings.problems.append(f"log {manifest.name!r} cannot be checked: {error}")
-            return False
-        if not search.is_conclusive:
-            (findings.unknown if accept_loss else findings.problems).append(
-                f"log {manifest.name!r} cannot be checked without its LogStore nodes or its --buffer"
-            )
-        return False
-
+    checks = _Checks(env, findings, await Journals.load(env), accept_loss=accept_loss)
     living = [one for one in manifests if not one.is_tombstone]
-    verdicts = await in_pool(is_stale, living, LOGS_AT_ONCE)
+    verdicts = await in_pool(checks.is_stale, living, LOGS_AT_ONCE)
     old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]
     for log_id in sorted({*with_data, *named} - known):
         noted = await read_note(env, named[log_id]) if log_id in named else None
-        if noted is not None and await is_stale(noted):
+        if noted is not None and await checks.is_stale(noted, named[log_id]):
             old.append(OldLog(noted, is_new=True))
         elif log_id in with_data and noted is None and is_shared:
             findings.unknown.append(
@@ -88,7 +74,77 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
             )
         elif log_id in with_data:
             old.append(OldLog(_guess(env, log_id, noted, with_data[log_id]), is_new=True))
-    return old
+    is_old = bool(old) or not await store_id_in(env.catalog.store)
+    return await _without_losers(env, old + checks.doubtful(old, is_old=is_old))
+
+
+class _Checks:
+    """Checks logs for one repair, and remembers those whose journals have not answered."""
+
+    def __init__(
+        self, env: Environment, findings: Findings, journals: Journals, *, accept_loss: bool
+    ) -> None:
+        self._env = env
+        self._findings = findings
+        self._journals = journals
+        self._accept_loss = accept_loss
+        self._unanswered: list[tuple[OldLog, bool]] = []
+
+    async def is_stale(self, manifest: Manifest, note: str = "") -> bool:
+        """Check a stored manifest, or the one from the ``note`` of a name that the metadata lacks."""
+        try:
+            search = await self._env.staleness.check_log(manifest, is_thorough=True)
+            if note:
+                await self._env.staleness.check_noted(note)
+        except StaleMetadata:
+            return True
+        except WoodpeckerError as error:
+            self._findings.problems.append(f"log {manifest.name!r} cannot be checked: {error}")
+            return False
+        kind, storage = search.locations[0]
+        if kind is Kind.FILE and keeper_of(self._env, kind, storage) is None:
+            self._cannot_check(manifest)
+        elif manifest.deleting or any(one.kind == notes.DELETED for one in search.notes):
+            return False
+        elif search.has_journals and self._journals.missing(manifest, search.answered):
+            is_refused = bool(note) or search.may_have_switched
+            self._unanswered.append((OldLog(manifest, is_new=bool(note)), is_refused))
+        return False
+
+    def doubtful(self, stale: list[OldLog], *, is_old: bool) -> list[OldLog]:
+        """Return the logs that count as stale for lack of journals [C582].
+
+        Journals that are merely down must not close a log while nothing else suggests old metadata.
+        """
+        found, taken = [], {one.manifest.log_id for one in stale}
+        for log, is_refused in self._unanswered:
+            if not (is_old or (is_refused and self._accept_loss)):
+                self._cannot_check(log.manifest)
+            elif log.manifest.log_id not in taken:
+                found.append(log)
+        return found
+
+    def _cannot_check(self, log: Manifest) -> None:
+        (self._findings.unknown if self._accept_loss else self._findings.problems).append(
+            f"log {log.name!r} cannot be checked without its LogStore nodes or its --buffer"
+        )
+
+
+async def is_placeholder(env: Environment, manifest: Manifest) -> bool:
+    """Whether a closed log shows no data. Its note may be that of a creation that lost a race."""
+    if not manifest.awaits_journals or manifest.next_segment_id:
+        return False
+    return not (await env.staleness.search(manifest, is_thorough=True)).found
+
+
+async def _without_losers(env: Environment, logs: list[OldLog]) -> list[OldLog]:
+    """Leave out the placeholders whose names other logs claim."""
+    claimed = {one.manifest.name for one in logs if one.is_new}
+    return [
+        one
+        for one in logs
+        if one.manifest.name not in claimed or not await is_placeholder(env, one.manifest)
+    ]
 
 
 def _guess(env: Environment, log_id: str, noted: Manifest | None, name_on_nodes: str) -> Manifest:

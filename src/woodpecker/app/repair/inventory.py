@@ -34,7 +34,7 @@ class Inventory:
         last_id: the highest id that was used.
         last_filled: the highest id of a segment whose end mark follows a block.
         floor: the nodes have released all segments below it.
-        silent: the nodes that did not respond.
+        answered, silent: the nodes that did and did not respond.
     """
 
     copies: list[Segment] = field(default_factory=list)
@@ -42,6 +42,7 @@ class Inventory:
     last_id: int = -1
     last_filled: int = -1
     floor: int = 0
+    answered: tuple[str, ...] = ()
     silent: tuple[str, ...] = ()
 
 
@@ -58,6 +59,7 @@ async def take_inventory(env: Environment, manifest: Manifest) -> Inventory:
             if survey.last is not None:
                 found.last_id = max(found.last_id, survey.last)
             found.floor = max(found.floor, survey.floor)
+            found.answered += survey.answered
             found.silent += survey.silent
     return found
 

@@ -6,8 +6,11 @@ from contextlib import suppress
 from dataclasses import field, replace
 
 from woodpecker.app.repair.inventory import Inventory, take_inventory
+from woodpecker.app.repair.log_holds import Journals, JournalsMissing
+from woodpecker.app.repair.log_options import last_settings, with_settings
+from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.environment import Environment
-from woodpecker.client.evidence import Search
+from woodpecker.client.evidence import Search, keeper_of
 from woodpecker.client.notes import read_note
 from woodpecker.client.sealed_objects import read_register
 from woodpecker.codec import notes
@@ -53,12 +56,17 @@ async def plan_log(env: Environment, old: Manifest, *, accept_loss: bool) -> Log
     if any(one.stage is Stage.DELETED for one in search.found):
         return LogPlan(base=base, is_deleted=True)
     found = await take_inventory(env, base)
-    plan = LogPlan(base=base, links=relinking.link(old.name, _copies(base, found)))
+    given_up = await _check_journals(env, old, search, found, accept_loss=accept_loss)
+    links = relinking.link(old.name, _copies(base, found))
+    settings = await last_settings(env, old, search.notes)
+    base = with_settings(base, settings, links[-1].segment if links else None)
+    plan = LogPlan(base=base, links=links, given_up=given_up)
     plan.base = replace(
         base,
         segments=tuple(one for one in base.segments if one.sealed is not None),
         next_segment_id=max(base.next_segment_id, found.last_id + 1),
-        epoch=max([base.epoch, *(one.epoch for one in found.copies)]),
+        awaited=None,
+        epoch=max([base.epoch, settings.epoch, *(one.epoch for one in found.copies)]),
     )
     if unreached := await _unreached(env, base, search, found):
         text = f"log {old.name!r} may have more entries in {unreached}"
@@ -79,12 +87,30 @@ async def plan_log(env: Environment, old: Manifest, *, accept_loss: bool) -> Log
     return plan
 
 
+async def _check_journals(
+    env: Environment, old: Manifest, search: Search, found: Inventory, *, accept_loss: bool
+) -> list[str]:
+    """Return what is given up with the journals that have not answered. Raises: JournalsMissing."""
+    if not (search.has_journals or old.awaits_journals):
+        return []
+    missing = (await Journals.load(env)).missing(old, found.answered)
+    if not (missing or found.silent):
+        return []
+    where = missing or f"the journal of {', '.join(found.silent)}"
+    text = f"log {old.name!r} may have more entries in {where}"
+    if not await store_id_in(env.catalog.store):
+        # Journals cannot start without metadata, so their silence says nothing yet.
+        raise JournalsMissing(f"{text}. Start them after this repair, and then repair again")
+    if not accept_loss:
+        raise JournalsMissing(f"{text}. Start them, or go on without them with --accept-loss")
+    return [text]
+
+
 async def _unreached(env: Environment, base: Manifest, search: Search, found: Inventory) -> str:
     """Name a place that may hold unsealed segments and could not be searched, if there is one."""
-    kinds = {kind for kind, _ in search.locations}
-    if Kind.QUORUM in kinds and found.silent:
-        return f"the journal of {', '.join(found.silent)}"
-    if Kind.FILE in kinds and not search.is_conclusive:
+    storage = base.storages[base.storage]
+    kinds = search.locations[0][0], env.places.next_kind(base.options.mode, storage)
+    if Kind.FILE in kinds and keeper_of(env, Kind.FILE, storage) is None:
         return "its writer's --buffer"
     last = base.open_segment
     if last and last.kind is Kind.FILE and all(one.id < last.id for one in found.copies):
@@ -113,8 +139,6 @@ async def _with_notes(env: Environment, manifest: Manifest, search: Search) -> M
                 trim_point=noted.trim_point,
                 epoch=max(manifest.epoch, noted.epoch),
                 timestamp_us=max(manifest.timestamp_us, noted.timestamp_us),
-                options=noted.options,
-                attributes=noted.attributes,
                 claim=noted.claim,
                 losses=noted.losses,
             )

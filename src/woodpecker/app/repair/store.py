@@ -5,8 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.app.repair.finding import OldLog, all_manifests, find_old_logs, generated_name
+from woodpecker.app.repair.finding import (
+    OldLog,
+    all_manifests,
+    find_old_logs,
+    generated_name,
+    is_placeholder,
+)
 from woodpecker.app.repair.holds import find_holds
+from woodpecker.app.repair.log_holds import Journals, JournalsMissing, clear_lifted, pause_retention
 from woodpecker.app.repair.log_plan import LogPlan, plan_log
 from woodpecker.app.repair.rebuilding import Rebuilding, fence_empty_end
 from woodpecker.app.repair.replicas import relist_snapshots
@@ -14,13 +21,16 @@ from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service import plan_service, repair_service, stop_service
 from woodpecker.app.store.marker import restore_marker, store_id_in
 from woodpecker.client.environment import Environment
+from woodpecker.client.option_notes import list_options, newest_options
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
+from woodpecker.codec import keys
 from woodpecker.core.commands import BuryLog, OpenWriter, Ownership, RepairLog
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.catalog import Catalog
+from woodpecker.metadata.serials import raise_serial
 from woodpecker.runtime.retry import with_retries
 
 TRIES = 4
@@ -29,9 +39,9 @@ UNKNOWN = (
         "later changes of users, rights and quotas. Removed users, keys and rights may be back, and new "
         "ones are gone, so check them before clients connect"
     ),
-    "later changes of a log's options. An old, shorter retention would delete entries",
+    "options that version 0.4.0 or older changed, or that were changed while the bucket was down",
     "later positions of cursors. Readers may repeat entries, and new cursors are gone",
-    "unsealed entries in another machine's buffer, or on a LogStore node that has not registered again",
+    "unsealed entries in another machine's buffer, or in a journal of version 0.4.0 or older that has not registered again",
     "logs that never had an entry, and trims that had not yet removed a segment",
 )
 
@@ -55,6 +65,12 @@ async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairP
     for log in logs:
         try:
             plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
+        except JournalsMissing as error:
+            findings.problems.append(str(error))
+            if not log.manifest.awaits_journals:
+                findings.changes.append(
+                    f"log {log.manifest.name!r} is closed until its journals answer"
+                )
         except WoodpeckerError as error:
             findings.problems.append(str(error))
         else:
@@ -81,6 +97,9 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     # The store may have changed while the operator was reading the plan.
     logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
     await stop_service(env, [log.manifest.name for log in logs])
+    if logs or plan.findings.changes:
+        for manifest in await all_manifests(env):
+            await pause_retention(env, manifest)
     for log in logs:
         attempt = partial(_repair_log, env, log, accept_loss=plan.accept_loss)
         try:
@@ -88,7 +107,10 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
             findings.add(await with_retries(env.runtime, attempt, Conflict, NotFound, tries=TRIES))
         except WoodpeckerError as error:
             findings.problems.append(str(error))
+    await clear_lifted(env)
     if not findings.problems:
+        if plan.accept_loss and await store_id_in(env.catalog.store):
+            await (await Journals.load(env)).give_up()
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
         findings.add(await repair_service(env, accept_loss=plan.accept_loss))
@@ -121,12 +143,19 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
     if stored and stored.deleting and not stored.is_tombstone and stored.log_id != old.log_id:
         # This deletion must have finished, because the name was used again.
         stored = await _bury(env, catalog, stored)
-    if stored is not None and not stored.is_tombstone and stored.log_id != old.log_id:
+    if stored is not None and stored.log_id != old.log_id and await is_placeholder(env, stored):
+        old = replace(old, awaited=stored.awaited)
+    elif stored is not None and not stored.is_tombstone and stored.log_id != old.log_id:
         old = replace(old, name=generated_name(old.log_id))
         stored = (await catalog.load(old.name)).manifest
     if stored is not None and stored.log_id == old.log_id:
         old = stored
-    plan = await plan_log(env, old, accept_loss=accept_loss)
+    try:
+        plan = await plan_log(env, old, accept_loss=accept_loss)
+    except JournalsMissing:
+        if old.name == log.manifest.name and not (old.awaits_journals or old.deleting):
+            await (await Journals.load(env)).close_log(catalog, stored, old)
+        raise
     if plan.is_deleted or old.is_tombstone:
         if old is stored and not old.is_tombstone:
             await _bury(env, catalog, old)
@@ -134,7 +163,10 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
     if await fence_empty_end(env, old, plan, accept_loss=accept_loss):
         plan = await plan_log(env, old, accept_loss=accept_loss)
     new = await Rebuilding(env, plan, accept_loss=accept_loss).run()
+    await pause_retention(env, new)
     await catalog.change(new.name, RepairLog(stale=stored, manifest=new))
+    if noted := newest_options(await list_options(env, new.log_id)):
+        await raise_serial(catalog.store, env.runtime, keys.OPTIONS + new.log_id, noted.number)
     env.hub.moved(new.log_id)
     # The end of a recovered quorum segment may be on one node only.
     await drop_trimmed(env, new.name, log_id=new.log_id)

@@ -26,6 +26,7 @@ from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
 from woodpecker.core.durability import kind_written, promise, writable_journals
 from woodpecker.core.ids import Kind
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.workers import member_of
@@ -127,7 +128,7 @@ async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]
         async with gate:
             try:
                 return await catalog.read(log)
-            except NotFound:
+            except (NotFound, StaleMetadata):
                 return None
 
     return {one.name: one for one in await asyncio.gather(*map(read, logs)) if one is not None}
@@ -145,7 +146,8 @@ def status(ctx: typer.Context) -> None:
     else:
         for line in _lines(found):
             print(line)
-    if stopped := _stop_reasons(found):
+    closed = [hold["text"] for hold in found["holds"] if hold["kind"] == "journals"]
+    if stopped := closed or _stop_reasons(found):
         raise Corrupt(stopped[0])
 
 

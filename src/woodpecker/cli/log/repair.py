@@ -10,7 +10,7 @@ import typer
 
 from woodpecker.cli.common.output import print_json
 from woodpecker.cli.common.session import Session
-from woodpecker.errors import Corrupt
+from woodpecker.errors import Corrupt, InvalidRequest
 
 if TYPE_CHECKING:
     from woodpecker.app.repair.report import Findings
@@ -29,8 +29,18 @@ def repair(
     ] = False,
     accept_loss: Annotated[
         bool,
-        typer.Option("--accept-loss", help="Go on without the data that cannot be found."),
+        typer.Option(
+            "--accept-loss", help="Go on without the data and journals that cannot be found."
+        ),
     ] = False,
+    resume_retention: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--resume-retention",
+            metavar="LOG",
+            help="Only resume the retention that a repair has paused. Give '*' for all logs.",
+        ),
+    ] = None,
 ) -> None:
     """Rebuild old or lost metadata from the data.
 
@@ -43,6 +53,13 @@ def repair(
     session: Session = ctx.obj
     if not dry_run:
         session.writable()
+    if resume_retention:
+        if dry_run or accept_loss:
+            raise InvalidRequest(
+                "--resume-retention repairs nothing: give it without the other flags"
+            )
+        _resume(session, resume_retention)
+        return
 
     with allowing_lost_metadata():
         # A read-only client could not open a store whose SQLite file is missing.
@@ -63,6 +80,14 @@ def repair(
         raise Corrupt(f"the store is not fully repaired: {findings.problems[0]}")
     if findings.changes and not is_applied:
         raise Corrupt("nothing was changed; `woodpecker repair --yes` carries out this plan")
+
+
+def _resume(session: Session, patterns: list[str]) -> None:
+    from woodpecker.app.repair.log_holds import resume_retention
+
+    names = session.with_client(lambda client: resume_retention(client.environment, patterns))
+    lines = [f"the retention of log {name!r} applies again" for name in names]
+    session.report({"resumed": names}, "\n".join(lines) or "no retention was paused")
 
 
 def _is_confirmed(session: Session) -> bool:

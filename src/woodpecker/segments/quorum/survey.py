@@ -13,6 +13,7 @@ from woodpecker.codec.header import BlockHeader
 from woodpecker.codec.messages import ListSegments, Status
 from woodpecker.core.ids import NO_BLOCK, ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import End, Ensemble, Member, Segment
+from woodpecker.core.recovery_holds import HARMLESS
 from woodpecker.errors import Corrupt, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import SegmentRef, Survey
@@ -21,8 +22,6 @@ from woodpecker.segments.quorum.links import Links
 
 QUICK_S = 1.0
 PAGE_COPIES = 1000
-# An acknowledged block is on at least two nodes, so one silent node hides nothing.
-HARMLESS = 1
 
 
 class _Copy(msgspec.Struct, frozen=True):
@@ -70,6 +69,7 @@ class Census:
             where="the journal of a LogStore node",
             last=max((copy.segment_id for _, copy in self._copies), default=None),
             floor=self._floor,
+            answered=tuple(one.node for one in members if one.node not in self._silent),
             silent=tuple(sorted(self._silent)),
             is_conclusive=len(self._silent) <= HARMLESS < len(members),
         )

@@ -1,0 +1,153 @@
+"""Places, lists and lifts the holds on logs. ``core/recovery_holds.py`` has the rules.
+
+A hold is a cursor or a field of the manifest. A record under ``meta/holds/`` is written before it,
+only so that ``status`` need not read every log.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from functools import partial
+
+from woodpecker.client.cursor import cursors_of
+from woodpecker.client.environment import Environment
+from woodpecker.client.noting import noted_journals
+from woodpecker.codec import keys, notes
+from woodpecker.codec.records import Cursor, decode_serial
+from woodpecker.core.commands import RepairLog
+from woodpecker.core.manifest import Manifest, Member
+from woodpecker.core.membership import NodeRecord
+from woodpecker.core.recovery_holds import (
+    CURSOR,
+    RecoveryHold,
+    expected_journals,
+    is_retired,
+    missing_journals,
+)
+from woodpecker.errors import NotFound, Unavailable
+from woodpecker.metadata.catalog import Catalog
+from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.metadata.serials import clear_serial, raise_serial
+from woodpecker.runtime.waves import in_pool
+
+LOGS_AT_ONCE = 16
+
+
+class JournalsMissing(Unavailable):
+    """A log cannot be repaired before more journals have answered."""
+
+
+class Journals:
+    """The journals that a repair knows of."""
+
+    def __init__(self, env: Environment, noted: list[Member], records: list[NodeRecord]) -> None:
+        self._env = env
+        self._records = records
+        self._expected = expected_journals(noted, records)
+
+    @classmethod
+    async def load(cls, env: Environment) -> Journals:
+        """Read the notes and the records. Raises: Unavailable."""
+        noted = await noted_journals(env)
+        stored = await NodeRecords(env.catalog.store, env.runtime).all()
+        return cls(env, noted, [one.record for one in stored])
+
+    def missing(self, log: Manifest, answered: Collection[str]) -> str:
+        """Name those that may hide entries of a log, or return ""."""
+        expected = self._expected if log.awaited is None else log.awaited
+        # One that has only just registered may not have been asked.
+        silent = {one.node for one in self._records if not is_retired(one)} - set(answered)
+        return missing_journals(expected, self._records, silent, replicas=log.options.replicas)
+
+    async def close_log(self, catalog: Catalog, stored: Manifest | None, log: Manifest) -> None:
+        """Store the old manifest or the note of a log in a form that everybody refuses [C582]."""
+        await _announce(self._env, log.name)
+        closed = replace(log, awaited=self._expected, token=self._env.runtime.token())
+        await catalog.change(log.name, RepairLog(stale=stored, manifest=closed))
+
+    async def give_up(self) -> None:
+        """Delete the notes of those that have not returned, so that no later repair waits for them."""
+        registered = {one.node for one in self._records}
+        if gone := [notes.journal(one) for one in self._expected if one.node not in registered]:
+            await self._env.places.objects("").delete(gone)
+
+
+async def pause_retention(env: Environment, log: Manifest) -> None:
+    """Keep a log's retention, if it has one, from deleting anything [C581]."""
+    if _retention(log) and not (log.deleting or log.is_tombstone):
+        await _announce(env, log.name)
+        await cursors_of(env).change(log.log_id, CURSOR, lambda _: Cursor(position=log.trim_point))
+
+
+async def resume_retention(env: Environment, patterns: Sequence[str]) -> list[str]:
+    """Lift that hold from the logs that match a pattern, and return their names.
+
+    Raises: NotFound: a pattern matches no log, and nothing was changed. StaleMetadata, Unavailable.
+    """
+    names, chosen = await env.catalog.names(), set[str]()
+    for pattern in patterns:
+        if not (found := [name for name in names if fnmatchcase(name, pattern)]):
+            raise NotFound(f"no log matches {pattern!r}: `woodpecker status` lists those on hold")
+        chosen.update(found)
+
+    async def resume(name: str) -> str:
+        is_lifted = await cursors_of(env).delete((await env.catalog.read(name)).log_id, CURSOR)
+        await clear_serial(env.catalog.store, env.runtime, keys.HOLDS + name)
+        return name if is_lifted else ""
+
+    return list(filter(None, await in_pool(resume, sorted(chosen), LOGS_AT_ONCE)))
+
+
+async def holds_on_logs(env: Environment) -> list[RecoveryHold]:
+    """Return the holds on all logs. Raises: Unavailable, Corrupt."""
+    found = await in_pool(partial(_hold_on, env), await _announced(env), LOGS_AT_ONCE)
+    return [hold for hold in found if hold is not None]
+
+
+async def clear_lifted(env: Environment) -> None:
+    """Remove the records of the logs that are no longer on hold."""
+    for name in await _announced(env):
+        if await _hold_on(env, name) is None:
+            await clear_serial(env.catalog.store, env.runtime, keys.HOLDS + name)
+
+
+async def _announce(env: Environment, name: str) -> None:
+    await raise_serial(env.catalog.store, env.runtime, keys.HOLDS + name, 1)
+
+
+async def _announced(env: Environment) -> list[str]:
+    found, start_after = list[str](), ""
+    while page := await env.catalog.store.list(keys.HOLDS, start_after=start_after):
+        found += [one.key for one in page if decode_serial(one.value, where=one.key).number]
+        start_after = page[-1].key
+    return [key.removeprefix(keys.HOLDS) for key in found]
+
+
+async def _hold_on(env: Environment, name: str) -> RecoveryHold | None:
+    log = (await env.catalog.load_unchecked(name)).manifest
+    if log is None or log.deleting or log.is_tombstone:
+        return None
+    if log.awaits_journals:
+        who = ", ".join(sorted({one.node for one in log.awaited or ()}))
+        text = (
+            f"Log {name!r} is closed until its journals have answered. Start "
+            f"{who or 'all members or LogStore nodes'} with their --dir, and repair again. If "
+            "their disks are lost, add --accept-loss."
+        )
+        return RecoveryHold(kind="journals", log=name, text=text, command="woodpecker repair --yes")
+    if (await cursors_of(env).load(log.log_id, CURSOR)).cursor is None:
+        return None
+    text = (
+        f"The retention of log {name!r} ({_retention(log) or 'none'}) is paused after a repair. "
+        "Check it and the log's cursors, and then resume it."
+    )
+    command = f"woodpecker repair --resume-retention {shlex.quote(name)}"
+    return RecoveryHold(kind="retention", log=name, text=text, command=command)
+
+
+def _retention(log: Manifest) -> str:
+    limits = (log.options.retention_age_s, "s"), (log.options.retention_bytes, "bytes")
+    return ", ".join(f"{value} {unit}" for value, unit in limits if value is not None)

@@ -1,0 +1,59 @@
+"""Notes the journals in the bucket, and adds the notes that older versions have left out."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from woodpecker.client.environment import Environment
+from woodpecker.client.notes import complete_anchor, write_note
+from woodpecker.client.option_notes import note_options
+from woodpecker.codec import notes
+from woodpecker.core.manifest import Member
+from woodpecker.core.membership import NodeState
+from woodpecker.errors import NotFound
+from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.runtime.waves import in_pool
+
+LOGS_AT_ONCE = 8
+
+
+async def note_store(env: Environment) -> None:
+    """Write the missing notes of all logs and journals. Raises: as ``note_log``."""
+    await note_journals(env)
+    await in_pool(partial(note_log, env), await env.catalog.names(), LOGS_AT_ONCE)
+
+
+async def note_log(env: Environment, name: str) -> None:
+    """Write the missing notes of a log, if it exists. Raises: StaleMetadata, or a store's error."""
+    with suppress(NotFound):
+        manifest = await env.catalog.read(name)
+        search = await env.staleness.check_log(manifest)
+        await note_options(env, manifest)
+        await complete_anchor(env, manifest, search.notes)
+
+
+async def noted_journals(env: Environment) -> list[Member]:
+    """Return the journals that the bucket remembers. Raises: Unavailable."""
+    pages = env.places.objects("").list(notes.JOURNALS)
+    return [one async for page in pages for info in page if (one := notes.noted_journal(info.key))]
+
+
+async def note_journals(env: Environment) -> None:
+    """Note the registered journals, and delete the notes of forgotten and replaced ones [C582].
+
+    The note of a journal without a record stays, because the metadata may be old.
+    """
+    if not env.has_rights:
+        return
+    noted = await noted_journals(env)
+    for stored in await NodeRecords(env.catalog.store, env.runtime).all():
+        record = stored.record
+        member = Member(node=record.node, incarnation=record.incarnation)
+        outdated = [one for one in noted if one.node == record.node]
+        if record.state is not NodeState.FORGOTTEN:
+            outdated = [one for one in outdated if one != member]
+            if member not in noted:
+                await write_note(env, notes.journal(member), None)
+        if outdated:
+            await env.places.objects("").delete([notes.journal(one) for one in outdated])
