@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, closing, suppress
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.integration.released_kit import released_env
 from tests.processes import COMMAND, clean_env
 
 from woodpecker.host.programs import find_etcd, find_newer_etcd, find_program
@@ -29,6 +30,11 @@ class Site:
         self.directory, self.etcd, self.nodes = directory, etcd, []
         self.store, self.credentials = seaweed.url(prefix=uuid.uuid4().hex), seaweed.credentials
         self.metadata = f"etcd://{etcd.endpoints[0]}/wal"
+
+    def use(self, release):
+        """Let the commands and nodes that are added from now on run a release, or "today"."""
+        env = clean_env() if release == "today" else released_env(release)
+        self.credentials = {**self.credentials, "PYTHONPATH": env["PYTHONPATH"]}
 
     async def run(self, *words):
         """Run a command, and return its exit code and all that it has printed."""

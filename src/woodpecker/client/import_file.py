@@ -32,6 +32,7 @@ from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.holds import holders_of
+from woodpecker.core import recovery_holds
 from woodpecker.core.commands import ImportLog, SpillPage
 from woodpecker.core.ids import Kind, State, check_name
 from woodpecker.core.manifest import Anchor, End, Manifest, Options, Segment
@@ -44,6 +45,7 @@ from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.history import History
 from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.metadata.serials import raise_serial
 from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
@@ -523,6 +525,10 @@ class _Writing:
                 if holders_of(name, cursor) is None:
                     cursor = replace(cursor, position=min(cursor.position, self._manifest.next_seq))
                     await cursors.change(log_id, name, partial(_always, cursor))
+                if name == recovery_holds.CURSOR:
+                    # The copy's retention stays paused, so ``status`` must show that too.
+                    key = keys.HOLDS + self._manifest.name
+                    await raise_serial(self._env.catalog.store, self._env.runtime, key, 1)
 
     async def _large_object(self, first: Buffer) -> AsyncIterator[Buffer]:
         yield first

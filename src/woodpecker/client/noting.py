@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from functools import partial
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.notes import complete_anchor, write_note
-from woodpecker.client.option_notes import note_options
+from woodpecker.client.option_notes import BUCKET_S, note_options
 from woodpecker.codec import notes
 from woodpecker.core.manifest import Member
 from woodpecker.core.membership import NodeState
-from woodpecker.errors import NotFound
+from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 8
+RETRY_MS = 10_000.0
 
 
 async def note_store(env: Environment) -> None:
@@ -57,3 +59,19 @@ async def note_journals(env: Environment) -> None:
                 await write_note(env, notes.journal(member), None)
         if outdated:
             await env.places.objects("").delete([notes.journal(one) for one in outdated])
+
+
+async def note_journals_patiently(env: Environment) -> None:
+    """Note the journals as soon as the stores allow it."""
+    while True:
+        with suppress(WoodpeckerError):
+            await note_journals(env)
+            return
+        await env.runtime.sleep_ms(RETRY_MS)
+
+
+async def try_to_note_journals(env: Environment) -> None:
+    """Note the journals if that is quick, and otherwise leave it to the next sweep."""
+    with suppress(WoodpeckerError, TimeoutError):
+        async with asyncio.timeout(BUCKET_S):
+            await note_journals(env)

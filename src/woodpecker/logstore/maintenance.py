@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from woodpecker.client.environment import Environment
+from woodpecker.client.noting import note_journals_patiently
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log, sealed_key, write_sealed
 from woodpecker.client.takeover import close_open_segment
@@ -112,15 +113,19 @@ class NodeMaintenance:
         self._is_draining = False
         self._is_hurried = False
         self._wake = asyncio.Event()
+        self._noting: asyncio.Task[None] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start the maintenance loop."""
         self._task = self._env.runtime.spawn(self._run(), "keeper")
+        self._noting = self._env.runtime.spawn(note_journals_patiently(self._env), "note journals")
 
     async def stop(self) -> None:
         """Stop at once. Unfinished work is done by another replica or after the next start."""
-        await cancel_and_wait(self._task, *self._looking.values(), *self._working.values())
+        await cancel_and_wait(
+            self._task, self._noting, *self._looking.values(), *self._working.values()
+        )
         self._task = None
 
     # --- the port ---

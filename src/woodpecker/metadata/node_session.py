@@ -7,6 +7,9 @@ which process the record belongs to.
 If the store has leases (``presence.py``), a heartbeat reads the record and writes it only when
 there is news. If each write costs money, heartbeats slow down to one every ten seconds, as soon as
 all watchers understand that.
+
+[C585] A node whose record is missing or from an earlier run registers again, once the metadata has
+its store's marker. That follows a loss or a restore, after which the repair needs this node.
 """
 
 from __future__ import annotations
@@ -18,10 +21,10 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.codec import keys
-from woodpecker.codec.records import encode_node
+from woodpecker.codec.records import decode_store_marker, encode_node
 from woodpecker.core.membership import Load, NodeRecord, NodeState, beaten, is_news
 from woodpecker.core.node_disk import Progress
-from woodpecker.errors import Conflict
+from woodpecker.errors import Conflict, Unavailable
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.beats import Heartbeat
 from woodpecker.metadata.node_records import PRESENCE_MS, NodeRecords, StoredNode
@@ -63,6 +66,8 @@ class NodeSession(Heartbeat[NodeRecord]):
         presence = Presence(store, keys.node_alive(node), PRESENCE_MS)
         super().__init__(runtime, presence, f"node {node}", on_lost)
         self._records = NodeRecords(store, runtime)
+        self._store = store
+        self._store_id = ""
         self._url = store.url
         self._node = node
         self._report = report
@@ -80,6 +85,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         disk that the node was last seen with.
         Raises: Conflict: another process lives as this node. Unavailable, Corrupt, InvalidRequest.
         """
+        self._store_id = await self._read_store_id()
         seen = await self._records.load(self._node)
         if seen is None:
             return 0
@@ -197,6 +203,8 @@ class NodeSession(Heartbeat[NodeRecord]):
 
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._node)
+        if seen is None or seen.record.boot < self.record.boot:
+            seen = await self._register_again() or seen
         if seen is None:
             return (
                 f"its record vanished from {self._url}: the metadata store was emptied or replaced"
@@ -208,6 +216,25 @@ class NodeSession(Heartbeat[NodeRecord]):
             )
         self._adopt(seen.record, seen.version)
         return None
+
+    async def _register_again(self) -> StoredNode | None:
+        """Return the record after that, or None if the metadata is another store's [C585]."""
+        store_id = await self._read_store_id()
+        if self._store_id and not store_id:
+            raise Unavailable(f"{self._url} is empty: restore it, or run `woodpecker repair`")
+        if not store_id or store_id != self._store_id:
+            return None
+        self.LOG.warning(
+            "node %s registers again, because %s has lost its record", self._node, self._url
+        )
+        mine = self.record
+        return await self._records.change(
+            self._node, lambda found: mine if found is None or found.boot < mine.boot else found
+        )
+
+    async def _read_store_id(self) -> str:
+        record = await self._store.get(keys.METADATA_MARKER)
+        return "" if record is None else decode_store_marker(record.value).store_id
 
     async def _put(self, record: NodeRecord) -> str:
         version = await self._records.put(record, expect=self._version)

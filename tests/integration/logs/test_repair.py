@@ -28,6 +28,10 @@ class Store(Cli):
 
         return asyncio.run(work())
 
+    def alter(self, **options):
+        with wp.blocking.connect(self.path, background=False) as client:
+            client.open_log("orders").alter(**options)
+
     def save(self):
         self.copy.mkdir()
         for file in self.path.glob("metadata.sqlite*"):
@@ -155,3 +159,43 @@ def test_a_change_of_mode_is_followed(tmp_path, monkeypatch):
     store.fails(CORRUPT, "read", "orders")
     store.repaired()
     assert store.ok("read", "orders") == b"a\n"
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_raised_retention_returns_and_is_paused_until_it_is_resumed(store, is_lost):
+    store.write(b"a")
+    store.write(b"b")
+    store.ok("log", "gc")
+    store.alter(retention_bytes=1)
+    if not is_lost:
+        store.save()
+    store.alter(retention_bytes=1_000_000)
+    store.put_back()
+    assert "woodpecker repair" in store("log", "gc").stderr
+    store.repaired()
+    (hold,) = store.json("status")["holds"]
+    assert "1000000 bytes" in hold["text"]
+    for command in ("status", "repair"):
+        assert hold["command"].encode() in store.ok(command)
+    store.alter(retention_bytes=1)
+    store.ok("log", "gc")
+    assert store.ok("read", "orders") == b"a\nb\n"
+    assert "no log matches" in store("repair", "--resume-retention", "order").stderr
+    assert store.json("repair", "--resume-retention", "*") == {"resumed": ["orders"]}
+    assert store.json("status")["holds"] == []
+    store.ok("log", "gc")
+    assert b"a" not in store.ok("read", "orders")
+
+
+def test_a_copy_and_a_restored_backup_open_and_keep_a_hold(store, tmp_path):
+    store.write(b"a")
+    store.alter(retention_bytes=1_000_000)
+    store.put_back()
+    store.repaired()
+    store.ok("backup", str(tmp_path / "backup"))
+    restored = Cli(str(tmp_path / "restored"))
+    restored.ok("restore", str(tmp_path / "backup"))
+    for other in (restored, Cli(str(shutil.copytree(store.path, tmp_path / "copied")))):
+        other.ok("log", "alter", "orders", "--retention-age-s", "7200")
+        assert other.ok("read", "orders") == b"a\n"
+        assert [one["log"] for one in other.json("repair")["holds"]] == ["orders"]

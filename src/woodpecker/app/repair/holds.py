@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from woodpecker.app.repair.log_holds import holds_on_logs
 from woodpecker.app.repair.logins import login_holds
 from woodpecker.client.environment import Environment
 from woodpecker.core.recovery_holds import RecoveryHold
 
 # An open console calls these twice a minute, so each must be cheap while nothing is on hold.
-FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = (login_holds,)
+FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = (
+    holds_on_logs,
+    login_holds,
+)
 
 
 async def find_holds(env: Environment) -> list[RecoveryHold]:

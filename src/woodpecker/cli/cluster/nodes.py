@@ -262,6 +262,8 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
 
     The command fails while the node is running.
     """
+    from woodpecker.client.noting import try_to_note_journals
+
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> None:
@@ -271,6 +273,7 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
                     await stream_nodes.forget(session, nodes.client, node)
                 else:
                     await nodes.records.forget(node)
+                    await try_to_note_journals(nodes.client.environment)
         except NotFound:
             # The coordinator may have been quicker than a script that stops and forgets a member.
             if role is Role.LOGSTORE or await nodes.records.load(node):

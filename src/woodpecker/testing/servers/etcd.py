@@ -216,6 +216,15 @@ class EtcdCluster:
         for member in self.members:
             member.wait_ready()
 
+    def lose_data(self) -> None:
+        """Kill all members, and start them again with empty disks."""
+        self.close()
+        for member in self.members:
+            shutil.rmtree(member.log_file.with_name(member.name))
+            member.start()
+        for member in self.members:
+            member.wait_ready()
+
     def _post(self, path: str, body: object, token: str = "") -> bytes:
         scheme, context = "http", None
         if self.certificates is not None:

@@ -1,0 +1,229 @@
+"""A log stays closed after a loss of the metadata, until its journals have answered [C582]."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from woodpecker.app.repair import log_holds
+from woodpecker.app.repair.store import apply_repair, plan_repair
+from woodpecker.client.notes import write_note
+from woodpecker.codec import notes
+from woodpecker.core.staleness import StaleMetadata
+from woodpecker.errors import Unavailable
+from woodpecker.testing.sim.fleet import Fleet
+from woodpecker.testing.sim.loop import simulated_loop
+from woodpecker.testing.sim.weather import Weather
+from woodpecker.testing.sim.world import World
+
+FOREVER_S = 1e6
+
+
+class Site:
+    def __init__(self, world):
+        self.world = world
+        # The usual witness requires that manifests only advance.
+        world.witness.after_put = lambda *_: None
+        self.fleet = Fleet(world, random.Random(0), lambda: (Weather(), Weather()))
+
+    @asynccontextmanager
+    async def client(self):
+        machine = self.world.machine(f"c{len(self.world.machines)}", Weather(), Weather())
+        async with machine.client(background=False) as client:
+            yield client
+
+    async def write(self, *modes):
+        """Write an entry in each mode, and kill the writer. Return the holders of its segment."""
+        machine = self.world.machine(f"c{len(self.world.machines)}", Weather(), Weather())
+
+        async def work():
+            client = await machine.client(background=False).open()
+            log = await client.create_log("a", mode=modes[0], exist_ok=True)
+            for mode in modes:
+                await log.alter(mode=mode)
+                await (await log.open_writer()).append(mode.encode())
+            await asyncio.Event().wait()
+
+        machine.task = machine.process.start(work(), "writer")
+        await asyncio.sleep(10)
+        machine.kill()
+        async with self.client() as client:
+            ensemble = (await client.environment.catalog.read("a")).open_segment.ensemble
+        return {one.node for one in ensemble.members} if ensemble else set()
+
+    async def stop_journals(self):
+        for node in self.fleet.nodes:
+            self.fleet.kill(node, power=False, down_s=FOREVER_S)
+        await asyncio.sleep(1)
+
+    async def start_journals(self, but=()):
+        for node in self.fleet.nodes:
+            if node.name not in but:
+                self.fleet._begin(node)
+        await asyncio.sleep(30)
+
+    async def put_back(self, old=()):
+        store = self.world.records
+        for record in await store.list("meta/"):
+            await store.remove(record.key, expect=record.version)
+        for record in old:
+            await store.put(record.key, record.value, expect=None)
+        await asyncio.sleep(30)
+
+    async def forget_new_notes(self):
+        """Leave the notes that version 0.4.0 writes."""
+        async with self.client() as client:
+            objects = client.environment.places.objects("")
+            found = [one.key async for page in objects.list("") for one in page]
+            await objects.delete([key for key in found if "options" in key or "journals" in key])
+
+    async def repair(self, **options):
+        """Return the kinds of the holds that remain."""
+        env = self.operator.environment
+        findings = await apply_repair(env, await plan_repair(env, **options))
+        assert bool(findings.problems) == bool(findings.holds), findings
+        return [hold.kind for hold in findings.holds]
+
+    async def read(self):
+        async with self.client() as client:
+            log = await client.create_log("a", exist_ok=True)
+            entries = [bytes(one.payload).decode() async for one in log.read()]
+            return (await log.describe()).options.mode, entries
+
+
+def play(story, *args, journals=3):
+    async def run(site):
+        # A simulated client cannot open empty metadata, so the repairs use this one.
+        async with site.client() as site.operator:
+            site.fleet.start(journals)
+            try:
+                await site.fleet.wait_up()
+                await story(site, *args)
+            finally:
+                await site.fleet.end()
+
+    with simulated_loop(random.Random(0)) as loop:
+        loop.run_until_complete(run(Site(World(loop, 0))))
+
+
+async def two_repairs(site, modes, is_older=False):
+    await site.write(*modes)
+    await site.stop_journals()
+    if is_older:
+        await site.forget_new_notes()
+    await site.put_back()
+    for down in ({"n2", "n3"}, {"n3"}):
+        assert await site.repair() == ["journals"]
+        await site.start_journals(but=down)
+        with pytest.raises(StaleMetadata, match="closed until its journals"):
+            await site.read()
+    assert await site.repair() == []
+    assert await site.read() == (modes[-1], modes)
+    async with site.client() as client:
+        assert not (await plan_repair(client.environment)).findings.changes
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize(
+    "modes", ["quorum", "object quorum", "quorum object", "object quorum object quorum"]
+)
+def test_a_log_returns_with_all_entries_and_its_last_mode(modes, is_older):
+    play(two_repairs, modes.split(), is_older)
+
+
+def test_entries_are_lost_if_a_repair_does_not_wait(monkeypatch):
+    async def story(site):
+        await site.write("object", "quorum")
+        await site.stop_journals()
+        await site.put_back()
+        await site.repair()
+        assert await site.read() == ("quorum", ["object"])
+
+    monkeypatch.setattr(log_holds, "missing_journals", lambda *_, **__: "")
+    play(story)
+
+
+def test_other_journals_cannot_answer_for_those_with_the_entries():
+    async def story(site):
+        holders = await site.write("object", "quorum")
+        await site.stop_journals()
+        await site.put_back()
+        await site.repair()
+        await site.start_journals(but=holders)
+        assert await site.repair() == ["journals"]
+        await site.start_journals()
+        assert await site.repair() == []
+        assert await site.read() == ("quorum", ["object", "quorum"])
+
+    play(story, journals=6)
+
+
+def test_dead_journals_are_given_up_only_after_they_could_have_started():
+    async def story(site):
+        await site.write("object", "quorum")
+        await site.stop_journals()
+        await site.put_back()
+        assert await site.repair(accept_loss=True) == ["journals"]
+        assert await site.repair(accept_loss=True) == []
+        assert await site.read() == ("quorum", ["object"])
+        async with site.client() as client:
+            (loss,) = (await client.environment.catalog.read("a")).losses
+        assert "n1, n2, n3" in loss.reason
+
+    play(story)
+
+
+def test_running_journals_register_again():
+    async def story(site):
+        await site.write("object", "quorum")
+        await site.put_back()
+        assert await site.repair() == ["journals"]
+        await asyncio.sleep(30)
+        assert await site.repair() == []
+        assert await site.read() == ("quorum", ["object", "quorum"])
+        assert [node.lives for node in site.fleet.nodes] == [1, 1, 1]
+
+    play(story)
+
+
+def test_a_creation_that_lost_a_race_does_not_take_the_name():
+    async def story(site):
+        async with site.client() as client:
+            await client.create_log("a", mode="quorum")
+            loser = replace(await client.environment.catalog.read("a"), log_id="0" * 32)
+            await write_note(client.environment, notes.name_prefix("a") + loser.log_id, loser)
+        await two_repairs(site, ["quorum"])
+
+    play(story)
+
+
+@pytest.mark.parametrize("before", [[], ["object"]])
+def test_a_snapshot_is_not_used_while_silent_journals_may_contradict_it(before):
+    async def story(site):
+        if before:
+            await site.write(*before)
+        old = await site.world.records.list("meta/")
+        await site.write("quorum")
+        await site.stop_journals()
+        await site.forget_new_notes()
+        await site.put_back(old)
+        with pytest.raises(Unavailable, match="too few journals"):
+            await site.read()
+        await site.start_journals()
+        assert await site.repair() == []
+        assert await site.read() == ("quorum", [*before, "quorum"])
+
+    play(story)
+
+
+def test_a_repair_closes_nothing_while_journals_are_merely_down():
+    async def story(site):
+        await site.write("quorum")
+        await site.stop_journals()
+        async with site.client() as client:
+            findings = await apply_repair(client.environment, await plan_repair(client.environment))
+        assert findings.problems and not (findings.changes or findings.holds)
+
+    play(story)
