@@ -14,7 +14,7 @@ from typing import TypeVar
 from woodpecker.app.repair.logins import plan_logins, secure_logins
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service_evidence import examine_service
-from woodpecker.app.repair.service_survey import Survey, survey_service
+from woodpecker.app.repair.service_survey import Survey, is_nameless, survey_service
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.core.service_logs import may_be_used
@@ -86,7 +86,8 @@ async def plan_service(env: Environment, repaired: Collection[str]) -> Findings:
 
 async def stop_service(env: Environment, repaired: Collection[str]) -> None:
     """Stop the service if it is old, or uses any of these logs, whose repair would hide that."""
-    if any(map(may_be_used, repaired)) or await stamps_of(env).find_problem():
+    is_used = any([may_be_used(name) or await is_nameless(env, name) for name in repaired])
+    if is_used or await stamps_of(env).find_problem():
         await _stop(env)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import field, replace
@@ -11,9 +12,10 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import keys
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import may_be_used
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
@@ -89,6 +91,11 @@ async def survey_service(env: Environment) -> Survey:
         manifest = survey.manifests[name]
         try:
             await _read_log(env, records, survey, name)
+        except Unavailable as error:
+            if (last := manifest.open_segment) is None or last.kind is not Kind.QUORUM:
+                raise
+            advice = "Start the members or LogStore nodes with their --dir, and repair again"
+            raise Unavailable(f"{error}. {advice}") from error
         except Corrupt as error:
             # An interrupted split or restore leaves a log without a checkpoint.
             if name in survey.pchannels or not is_unused_continuation(manifest):
@@ -120,6 +127,14 @@ async def _manifests(env: Environment) -> dict[str, Manifest]:
         async for one in _under(env, log_of("p"))
         if may_be_used(one.name) and one.options.timestamps == "exact"
     }
+
+
+async def is_nameless(env: Environment, name: str) -> bool:
+    """Return whether a log that has no manifest yet has a generated name, and checkpoints."""
+    if (found := re.fullmatch("recovered-([0-9a-f]{32})", name)) is None:
+        return False
+    pages = env.places.objects("").list(keys.objects_prefix(found[1]) + checkpoints.PREFIX)
+    return any([page async for page in pages])
 
 
 async def _nameless_logs(env: Environment) -> list[str]:

@@ -9,7 +9,7 @@ import typer
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.core.text import one_line
-from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
@@ -34,6 +34,7 @@ def upgrade(
     """Raise the feature level of the store, once all members run this version.
 
     This enables the new features. It cannot be undone, and older members can no longer serve the store.
+    It also writes the notes that `woodpecker repair` needs, so run it even if the level stays.
     """
     session: Session = ctx.obj
     level, inactive = session.with_client(lambda client: _raise_level(client, session.access))
@@ -77,7 +78,24 @@ async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
         raise InvalidRequest(error.refusal.message) from None
     await stamps_of(env).stamp_if_possible()
     await _allow_indexing(client, records)
+    await _write_notes(client)
     return level, await _inactive(records)
+
+
+async def _write_notes(client: Client) -> None:
+    """Add what earlier releases left out. A full bucket must not keep the level from rising."""
+    from woodpecker.client.noting import note_store
+    from woodpecker.streaming.metadata.notes import notes_of
+
+    try:
+        await notes_of(client.environment).update()
+        await note_store(client.environment)
+    except WoodpeckerError as error:
+        typer.echo(
+            "woodpecker: the bucket lacks some of the notes that a repair would need, so run this "
+            f"command again: {error}",
+            err=True,
+        )
 
 
 async def _allow_indexing(client: Client, records: StreamRecords) -> None:

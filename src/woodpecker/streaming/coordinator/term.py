@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from woodpecker.errors import NotWritten, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.observability.names import Gauge
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -163,7 +163,7 @@ class CoordinatorTerm:
         reply = await self.channels.defaults.set(request)
         try:
             await ServiceNotes(context.records, context.stamps, context.runtime).update()
-        except (NotWritten, Unavailable) as error:
+        except (InvalidRequest, Unavailable) as error:
             raise OutcomeUnknown(f"the default is set, but could not be noted: {error}") from error
         return reply
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from woodpecker.client.environment import Environment
 from woodpecker.codec.records import digest_of
 from woodpecker.core.costs import is_billed
-from woodpecker.errors import Corrupt, NotFound, NotWritten, Unavailable, WoodpeckerError
+from woodpecker.errors import Conflict, Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.creating import ensure_object
 from woodpecker.streaming.codec import records as codec
@@ -87,16 +87,14 @@ class ServiceNotes:
         """Note the demand for logins that this process has seen, if any [C600]."""
         if self._is_demand_noted or not self.has_seen_demand or notes.DEMANDED in self.stamps.keys:
             return
-        try:
-            await self._create(notes.DEMANDED)
-        except NotWritten:
-            # A full bucket still deletes, and without any note a repair demands logins too.
+        # A full bucket still deletes, and without any note a repair demands logins too.
+        with suppress(WoodpeckerError):
             await self.forget_open()
-            raise
+        await self._create(notes.DEMANDED)
         self._is_demand_noted = True
 
     async def forget_open(self) -> None:
-        """Delete a note that is no longer believed, because the next stamp would vouch for it."""
+        """Delete the note that the service is open, which a later update would confirm."""
         await self.stamps.objects.delete([notes.OPEN])
 
     async def update(self) -> None:
@@ -104,16 +102,16 @@ class ServiceNotes:
         await self.note_demand()
         # Another process may note what it has read earlier, so every write is followed by a look.
         for _ in range(TRIES):
-            await self.stamps.require_current()
+            checked = await self.stamps.require_current()
             keys = self.stamps.keys
             await self._note_logins(keys)
-            with suppress(NotFound):
-                if not await self._note_settings(notes.settings_in(keys)):
-                    break
-        else:
-            raise self._contended()
-        if not notes.are_current(keys):
-            await self.stamps.stamp()
+            with suppress(NotFound, Conflict):
+                if await self._note_settings(notes.settings_in(keys)):
+                    continue
+                if not notes.are_current(keys):
+                    await self.stamps.confirm_notes(checked)
+                return
+        raise self._contended()
 
     async def _note_logins(self, keys: frozenset[str]) -> None:
         if notes.DEMANDED in keys:

@@ -26,12 +26,12 @@ from woodpecker.runtime.waves import together
 from woodpecker.storage.base import ObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS, STAMP
 from woodpecker.streaming.core.backup.stamps import (
-    NOTES_MARK,
     PREFIX,
     Stamp,
     StampRecord,
     continues,
     covers,
+    next_record,
     stamps_in,
 )
 from woodpecker.streaming.core.records import PchannelRecord
@@ -112,10 +112,11 @@ class Stamps:
         what = "the streaming service's records lack changes of topics, logs or users"
         return str(stale_error(what, where=max(listed).key))
 
-    async def require_current(self) -> None:
+    async def require_current(self) -> StampRecord:
         """Like ``check``, but write nothing. Raises: StaleMetadata, Unavailable."""
         if problem := await self.find_problem():
             raise StaleMetadata(problem, where=STAMP.path)
+        return self._record
 
     async def check(self, *, needs_bucket: bool = True, may_delete: bool = False) -> None:
         """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable.
@@ -170,6 +171,15 @@ class Stamps:
                 str(error) or "the store is slow",
             )
 
+    async def confirm_notes(self, checked: StampRecord) -> None:
+        """Mark the notes as up to date, as of a record from before their update [C600].
+
+        Raises: Conflict: the service has changed since. Unavailable, OutcomeUnknown.
+        """
+        if self._record != checked or checked.problem or not covers(checked, self._listed):
+            raise Conflict("the service has changed while its notes were written")
+        await self._write(checked.stamp, has_noted=True)
+
     async def _stamp(self) -> None:
         async def attempt() -> None:
             is_recent = self._runtime.monotonic_ms() - self._checked_ms <= RECENT_MS
@@ -178,21 +188,21 @@ class Stamps:
             if self.problem or not (is_recent and is_sound):
                 await self.check()
             try:
-                await self._write(self._record.number + 1)
+                await self._write(self._record.stamp)
             except (Conflict, OutcomeUnknown) as error:
                 self._checked_ms = -math.inf
                 raise Unavailable(str(error)) from error
 
         await with_retries(self._runtime, attempt, Unavailable, tries=TRIES)
 
-    async def _write(self, number: int) -> None:
-        record = StampRecord(number=number, token=self._runtime.token() + NOTES_MARK)
+    async def _write(self, last: Stamp, *, has_noted: bool = False) -> None:
+        record = next_record(last, self._runtime.token(), has_noted=has_noted)
         version = await self._records.put(STAMP, record, expect=self._seen.version)
         self._seen = Seen(record=record, version=version)
         self._remember(record)
         with suppress(AlreadyExists):
-            await self.objects.create(Stamp(number, record.token).key, b"")
-        older = [one.key for one in self._listed if one.number < number]
+            await self.objects.create(record.stamp.key, b"")
+        older = [one.key for one in self._listed if one.number < record.number]
         if len(older) >= DELETED_TOGETHER:
             self._listed = []
             with suppress(WoodpeckerError):
@@ -200,7 +210,7 @@ class Stamps:
 
     def _remember(self, record: StampRecord) -> None:
         if self._remembered is None or self._remembered.number < record.number:
-            self._remembered = Stamp(record.number, record.token)
+            self._remembered = record.stamp
 
     async def _recall(self) -> Seen[StampRecord] | None:
         """Return the record if it agrees with what this process remembers [C457]."""
@@ -213,8 +223,7 @@ class Stamps:
         for _ in range(TRIES):
             if (seen := await self._recall()) is None:
                 break
-            number = (seen.record or StampRecord()).number + 1
-            record = StampRecord(number=number, token=self._runtime.token() + NOTES_MARK)
+            record = next_record((seen.record or StampRecord()).stamp, self._runtime.token())
             with suppress(Conflict):
                 await self._records.put(STAMP, record, expect=seen.version)
                 self._remember(record)
@@ -298,7 +307,7 @@ class Stamps:
     async def resume_service(self) -> None:
         """Declare the metadata current. Raises: Conflict, Unavailable, OutcomeUnknown."""
         await self.find_problem()
-        await self._write(max([self._record.number, *(one.number for one in self._listed)]) + 1)
+        await self._write(max([self._record.stamp, *self._listed]))
 
 
 async def _in_time(call: Awaitable[None]) -> bool:

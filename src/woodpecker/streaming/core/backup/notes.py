@@ -1,7 +1,8 @@
 """What the bucket remembers about a service, and what follows from that once its metadata is old.
 
 - [C600] The bucket notes whether logins are demanded. A demand is final. The note that a service is
-  open is believed only if the newest stamp comes from a version that would have noted a demand.
+  open is believed only if the newest stamp has a mark. Stamps pass that on, except those of older
+  versions, which note nothing.
 - [C601] Open rules are closed if a demand is noted or remembered, or if the metadata is old and
   nothing shows that the service was open. Only in the last case can an operator open them again.
 - [C602] The ids of the cluster and its brokers, the default retention and the splits are noted from
@@ -50,7 +51,7 @@ class SettingsNote:
 
 
 def are_current(keys: Iterable[str]) -> bool:
-    """Return whether the last change of the service came from a version that keeps the notes."""
+    """Return whether the notes in a listing have kept up with its stamps."""
     stamps = stamps_in(keys)
     return not stamps or keeps_notes(max(stamps))
 

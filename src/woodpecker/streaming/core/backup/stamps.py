@@ -20,7 +20,7 @@ from typing import NamedTuple
 from woodpecker.lazy_dataclasses import dataclass
 
 PREFIX = "stamps/"
-# Versions that keep the service's notes add this to the 32 random digits of a token [C600].
+# This follows the 32 random digits of a token while the service's notes are up to date [C600].
 NOTES_MARK = "01"
 _KEY = re.compile(rf"{PREFIX}([0-9]{{20}})-([0-9a-f]+)")
 
@@ -45,6 +45,11 @@ class StampRecord:
     token: str = ""
     problem: str = ""
 
+    @property
+    def stamp(self) -> Stamp:
+        """The stamp that belongs to this record."""
+        return Stamp(self.number, self.token)
+
 
 def stamps_in(keys: Iterable[str]) -> list[Stamp]:
     """Return the stamps among these keys."""
@@ -52,8 +57,14 @@ def stamps_in(keys: Iterable[str]) -> list[Stamp]:
 
 
 def keeps_notes(stamp: Stamp) -> bool:
-    """Return whether the version that wrote this stamp also writes the service's notes."""
+    """Return whether no older version has changed the service since its notes were updated."""
     return stamp.token[32:] == NOTES_MARK
+
+
+def next_record(last: Stamp, random: str, *, has_noted: bool = False) -> StampRecord:
+    """Return the record after ``last``. Only an update of the notes brings back a lost mark."""
+    is_marked = has_noted or not last.number or keeps_notes(last)
+    return StampRecord(number=last.number + 1, token=random + NOTES_MARK * is_marked)
 
 
 def covers(record: StampRecord, stamps: Iterable[Stamp]) -> bool:

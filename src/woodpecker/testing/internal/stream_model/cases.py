@@ -12,6 +12,7 @@ from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.defaults import TOPIC_DEFAULTS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.growth import GROWTH
+from woodpecker.testing.internal.stream_model.logins import LOGINS
 from woodpecker.testing.internal.stream_model.mirrors import MIRRORS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
 from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
@@ -44,6 +45,7 @@ PARTS = (
     CATALOG,
     RESTORES,
     STAMPS,
+    LOGINS,
     TRANSACTIONS,
     ARCHIVE,
     OVERLAP,
