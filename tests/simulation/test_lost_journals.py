@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -72,12 +73,12 @@ class Site:
             await store.put(record.key, record.value, expect=None)
         await asyncio.sleep(30)
 
-    async def forget_new_notes(self):
-        """Leave the notes that version 0.4.0 writes."""
+    async def forget_new_notes(self, kinds="options|journals"):
+        """Leave only the notes of an older version, by default those of 0.4.0."""
         async with self.client() as client:
             objects = client.environment.places.objects("")
             found = [one.key async for page in objects.list("") for one in page]
-            await objects.delete([key for key in found if "options" in key or "journals" in key])
+            await objects.delete([key for key in found if re.search(kinds, key)])
 
     async def repair(self, **options):
         """Return the kinds of the holds that remain."""
@@ -225,5 +226,24 @@ def test_a_repair_closes_nothing_while_journals_are_merely_down():
         async with site.client() as client:
             findings = await apply_repair(client.environment, await plan_repair(client.environment))
         assert findings.problems and not (findings.changes or findings.holds)
+
+    play(story)
+
+
+@pytest.mark.parametrize("modes", [["quorum", "quorum"], ["object", "quorum"]])
+def test_a_log_without_any_note_gets_the_entries_of_its_journals(modes):
+    async def story(site):
+        await site.write(*modes)
+        await site.operator.run_background()
+        await site.stop_journals()
+        await site.forget_new_notes("note-|names|journals")
+        await site.put_back()
+        # Only a segment that journals have sealed shows that there are any.
+        assert await site.repair() == ["journals"] * (modes[0] == "quorum")
+        await site.start_journals()
+        assert await site.repair() == []
+        async with site.client() as client:
+            log = await client.open_log(*await client.list_logs())
+            assert [bytes(one.payload).decode() async for one in log.read()] == modes
 
     play(story)

@@ -23,6 +23,7 @@ from woodpecker.app.store.directory import (
     keeps_sqlite,
 )
 from woodpecker.app.store.marker import check_metadata, check_store, lost_marker, store_at
+from woodpecker.app.store.pairing import PairingNotes
 from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
 from woodpecker.client.client import Client
@@ -157,7 +158,7 @@ def connect_through(
 
 @contextmanager
 def allowing_lost_metadata() -> Iterator[None]:
-    """Let the clients that open inside the block accept empty metadata, for a repair."""
+    """Let the clients that open inside the block accept empty or replaced metadata, for a repair."""
     before = _allows_lost_metadata.set(True)
     try:
         yield
@@ -261,6 +262,13 @@ class _Parts:
                 metadata, marker = await self._open_named()
             else:
                 metadata, marker = await self._open_told(self._store_id)
+            if (
+                self._has_rights
+                and self._settings.scheme != "memory"
+                and not _allows_lost_metadata.get()
+            ):
+                notes = PairingNotes(self.objects(""), metadata, self._runtime)
+                await notes.check(may_write=not self._read_only)
         except BaseException:
             await self.close()
             raise

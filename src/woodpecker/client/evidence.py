@@ -121,17 +121,20 @@ class Search:
                         self.notes.append(note)
                         self.found.extend(_evidence_in(note, where))
 
-    async def in_buffers(self, *, is_thorough: bool = False) -> None:
+    async def in_buffers(self, *, is_thorough: bool = False, asks_journals: bool = False) -> None:
         """Ask the buffer directory and the nodes. ``is_thorough`` waits for every node."""
         manifest = self._manifest
         kind, storage = self.locations[0]
         self.is_conclusive = kind is Kind.OBJECT or keeper_of(self._env, kind, storage) is not None
         keepers = (keeper_of(self._env, *at) for at in self.locations if at[0] is not Kind.OBJECT)
-        for keeper in dict.fromkeys(filter(None, keepers)):
+        needed = list(dict.fromkeys(filter(None, keepers)))
+        # Version 0.3.0 did not note a change of mode, so journals may hold entries of any log.
+        journals = keeper_of(self._env, Kind.QUORUM, storage) if asks_journals else None
+        for keeper in dict.fromkeys(filter(None, [*needed, journals])):
             survey = await keeper.survey(
                 manifest.log_id, manifest.next_segment_id, is_thorough=is_thorough
             )
-            self.is_conclusive &= survey.is_conclusive
+            self.is_conclusive &= survey.is_conclusive or keeper not in needed
             self.answered += survey.answered
             if survey.last is not None:
                 self.found.append(Evidence(Stage.OPENED, survey.last, survey.where))

@@ -63,9 +63,13 @@ class StalenessGuard:
         manifest = (await self._env.catalog.load_unchecked(name)).manifest
         await self._check_record(name, manifest, needs_bucket=False)
 
-    async def check_log(self, manifest: Manifest, *, is_thorough: bool = False) -> Search:
+    async def check_log(
+        self, manifest: Manifest, *, is_thorough: bool = False, asks_journals: bool = False
+    ) -> Search:
         """Check one log, and require an answer from its buckets."""
         search = await self.search(manifest, is_thorough=is_thorough)
+        if asks_journals and not search.has_journals:
+            await search.in_buffers(is_thorough=is_thorough, asks_journals=True)
         await self._conclude(manifest, search)
         return search
 

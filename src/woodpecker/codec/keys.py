@@ -14,6 +14,7 @@ Metadata store (keys may lie in the same bucket as the objects):
 ``meta/backup``                                     when the last successful backup began
 ``meta/options/<log id>``                           number of the last note of a log's options
 ``meta/holds/<name>``                               a repair may have left this log on hold
+``meta/pairing``                                    the generation of this metadata
 ==================================================  ===============================================
 
 Object store, relative to its root prefix:
@@ -27,6 +28,7 @@ Object store, relative to its root prefix:
 ``<log id>/sealed/<segment>-<end seq>-<digest>``    sealed segment
 ``<log id>/sealed/note-<kind>``                     note of options, a trim, move, import or deletion (``notes.py``)
 ``journals/<node>/<incarnation>``                   empty note of a journal that may hold entries
+``pairing/<generation>-<token>-<digest>``           note of where the store's metadata is
 ``names/<xx>/<digest of name>-<log id>``            note of a log's name and first options
 ``<log id>/pages/<level>-<first>-<last>-<digest>``  page of older segments
 ``<log id>/registers/end-<segment>-<digest>``       register at the end of that segment, too large
@@ -62,6 +64,8 @@ PROOFS = "meta/proofs/"
 RESTORE = "meta/restore"
 LAST_BACKUP = "meta/backup"
 OPTIONS = "meta/options/"
+PAIRING = "meta/pairing"
+PAIRING_NOTES = "pairing/"
 HOLDS = "meta/holds/"
 
 _HEX = re.compile(r"[0-9a-f]{32}\Z")

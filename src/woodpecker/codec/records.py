@@ -23,6 +23,7 @@ from woodpecker.core import manifest
 from woodpecker.core.manifest import Manifest, PageRef, Segment
 from woodpecker.core.membership import NodeRecord
 from woodpecker.core.node_disk import DiskState
+from woodpecker.core.pairing import Pairing
 from woodpecker.core.proofs import Tokens
 from woodpecker.core.register import ProducerState, Register
 from woodpecker.core.snapshots import Kept, Snapshot
@@ -38,6 +39,7 @@ MAX_CURSOR_DATA_BYTES = 64 << 10
 _FORMATS = {  # the newest that this version reads
     "manifest": 4, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
     "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1, "serial": 1,
+    "pairing": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -135,6 +137,7 @@ _CURSOR = Decoder(Cursor)
 _NODE = Decoder(NodeRecord)
 _DISK = Decoder(DiskState)
 _STORE = Decoder(StoreMarker)
+_PAIRING = Decoder(Pairing)
 _SERIAL = Decoder(Serial)
 _TOKENS = Decoder(Tokens)
 _LAST_BACKUP = Decoder(LastBackup)
@@ -316,6 +319,16 @@ def encode_serial(value: Serial) -> bytes:
 def decode_serial(data: Buffer, *, where: str = "serial") -> Serial:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("serial", data, _SERIAL, MAX_RECORD_BYTES, where)
+
+
+def encode_pairing(value: Pairing) -> bytes:
+    """Encode the note of where the metadata is. Raises: nothing."""
+    return encode("pairing", msgspec.to_builtins(value), MAX_RECORD_BYTES)
+
+
+def decode_pairing(data: Buffer, *, where: str = "pairing") -> Pairing:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("pairing", data, _PAIRING, MAX_RECORD_BYTES, where)
 
 
 def encode_heartbeats(value: Heartbeats) -> bytes:

@@ -15,7 +15,7 @@ by ``/``; values at most 1 MiB. What goes wrong most often in adapters:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -104,3 +104,14 @@ class MetadataStore(Protocol):
 
     async def close(self) -> None:
         """Release connections and stop renewals."""
+
+
+@runtime_checkable
+class Clustered(Protocol):
+    """A ``MetadataStore`` on servers, some of which may hold another copy of the records."""
+
+    async def strangers(self) -> Sequence[str]:
+        """Return a message for each endpoint that answers, but is skipped."""
+
+    async def has_twin(self, url: str, store_id: str) -> bool:
+        """Whether other servers at ``url`` answer with another copy of that store's records."""

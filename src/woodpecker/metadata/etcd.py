@@ -12,7 +12,15 @@ from collections.abc import Sequence
 
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.codec.records import decode_store_marker
-from woodpecker.errors import Closed, Conflict, Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.core.endpoints import agree
+from woodpecker.errors import (
+    Closed,
+    Conflict,
+    Corrupt,
+    InvalidRequest,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.metadata.base import NO_VERSION, Lease, Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.etcd_room import EtcdRoom
@@ -70,6 +78,7 @@ class EtcdMetadata:
         self._watches = EtcdWatches(self._connection, runtime, self._look)
         self._versions = SeenVersions()
         self._runtime = runtime
+        self._tls = tls
         self._timeout_ms = timeout_ms
         self._closed = False
 
@@ -160,10 +169,29 @@ class EtcdMetadata:
         )
 
     async def strangers(self) -> Sequence[str]:
-        """Return a message for each endpoint that answers but lacks the store. Raises: as a read."""
+        """Return a message for each endpoint that answers but is skipped. Raises: as a read."""
         await self.get(METADATA_MARKER)
         await self._connection.verify_all()
         return tuple(self._connection.strangers.values())
+
+    async def has_twin(self, url: str, store_id: str) -> bool:
+        """Whether another etcd answers at ``url`` with that store. It is not sent our password."""
+        hosts, _, prefix = url.removeprefix("etcd://").partition("/")
+        if not url.startswith("etcd://") or set(hosts.split(",")) & set(self._connection.endpoints):
+            return False
+        other = EtcdMetadata(hosts.split(","), prefix, self._runtime, tls=self._tls)
+        try:
+            marker = await other.get(METADATA_MARKER)
+            if marker is None or _store_id(marker.value) != store_id:
+                return False
+            # The URL may only be another name for this cluster.
+            ours, theirs = await self._look(METADATA_MARKER), await other._look(METADATA_MARKER)
+            later = await self._look(METADATA_MARKER)
+            return not agree((ours[1], later[1]), (theirs[1], theirs[1]))
+        except (Unavailable, InvalidRequest):
+            return False
+        finally:
+            await other.close()
 
     @property
     def ignores_login(self) -> bool:
@@ -183,6 +211,9 @@ class EtcdMetadata:
         reply = await self._connection.search(key)
         if reply.kvs and (ours := _store_id(reply.kvs[0].value)):
             self._connection.marker = Marker(key=key, is_ours=lambda one: _store_id(one) == ours)
+            await self._connection.compare()
+            if self._connection.strangers:
+                return await self._range(pb.RangeRequest(key=key))
         return reply
 
     async def _look(self, key: str) -> tuple[str | None, int]:

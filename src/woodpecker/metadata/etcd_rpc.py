@@ -15,6 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 import grpc
 import grpc.aio
 
+from woodpecker.core.endpoints import outvoted
 from woodpecker.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata import etcd_pb2 as pb
@@ -22,10 +23,12 @@ from woodpecker.metadata.etcd_channels import EtcdChannel, EtcdChannels, EtcdTls
 from woodpecker.metadata.etcd_errors import has_no_logins, is_node_failure, map_error, needs_login
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import together
 
 CONNECT_POLL_MS = 5
 ROUND_PAUSE_MS = 50
 WHY_TIMEOUT_MS = 200
+COMPARE_MS = 1_000  # how long a hanging endpoint delays the start of a client
 REQUIRE_LEADER = ("hasleader", "true")  # a cut-off member then refuses at once
 
 _log = logging.getLogger(__name__)
@@ -118,7 +121,8 @@ class EtcdConnection:
 
     Attributes:
         marker: once it is set, requests go only to nodes that have shown it [C472].
-        strangers: a message for each endpoint that lacked the marker when it was last asked.
+        strangers: a message for each endpoint that lacked the marker when it was last asked, or
+            disagreed with the others [C584].
         ignores_login: etcd has answered the last login by saying that it needs none.
     """
 
@@ -143,6 +147,8 @@ class EtcdConnection:
         self.marker: Marker | None = None
         self.strangers: dict[str, str] = {}
         self.ignores_login = False
+        self._outvoted: set[str] = set()
+        self._revision = 0  # the highest that was read since the endpoints were last compared
 
     async def call(self, method: Method[Reply], request: Message) -> Reply:
         """Send ``request`` and return the reply.
@@ -173,12 +179,58 @@ class EtcdConnection:
 
     async def verify_all(self) -> None:
         """Ask each endpoint that can be reached for the marker, which updates ``strangers``."""
+        await self.compare(self._timeout_ms)
         for endpoint in self.endpoints:
             until_ms = self._runtime.monotonic_ms() + self._timeout_ms
             async with self._channels.use(endpoint) as channel:
                 if await self._is_ready(channel, until_ms):
                     with suppress(Unavailable):
                         await self._prepare(channel, until_ms)
+
+    async def compare(self, patience_ms: float = COMPARE_MS) -> None:
+        """Find the endpoints that hold another copy of the store, and skip them [C584]."""
+        if self.marker is None or len(self.endpoints) == 1:
+            return
+        first = await self._revisions(self.marker, self.endpoints, patience_ms)
+        second = first
+        if len(set(first.values())) > 1:
+            second = await self._revisions(self.marker, list(first), patience_ms)
+        # An endpoint that answers alone stays as it was judged.
+        if len(second) > 1:
+            found = outvoted({one: (first[one], second[one]) for one in second})
+            shown = ", ".join(f"{one} has revision {number}" for one, number in second.items())
+            for endpoint in sorted(found - self._outvoted):
+                self.strangers[endpoint] = (
+                    f"the endpoints of etcd disagree ({shown}), so {endpoint} is skipped: a node may "
+                    "have been restored alone; compare the endpoints with `etcdctl member list`"
+                )
+                _log.warning("%s", self.strangers[endpoint])
+            self._outvoted = (self._outvoted - second.keys()) | found
+            self._revision = max((second[one] for one in second.keys() - found), default=0)
+
+    async def _revisions(
+        self, marker: Marker, endpoints: Sequence[str], patience_ms: float
+    ) -> dict[str, int]:
+        """Return the revisions of the endpoints that answer in time, and have the marker."""
+        found: dict[str, int] = {}
+        until_ms = self._runtime.monotonic_ms() + self._timeout_ms
+
+        async def ask(endpoint: str) -> None:
+            with suppress(Unavailable, InvalidRequest, TimeoutError):
+                async with (
+                    asyncio.timeout(patience_ms / 1000),
+                    self._channels.use(endpoint) as channel,
+                ):
+                    if await self._is_ready(channel, until_ms):
+                        await self._ensure_login(channel, until_ms)
+                        reply = await self._send(
+                            channel, RANGE, pb.RangeRequest(key=marker.key), until_ms
+                        )
+                        if reply.kvs and marker.is_ours(reply.kvs[0].value):
+                            found[endpoint] = reply.header.revision
+
+        await together(ask, endpoints)
+        return dict(sorted(found.items()))
 
     async def stream(
         self, method: Method[Reply], requests: AsyncIterator[Message]
@@ -206,7 +258,10 @@ class EtcdConnection:
             try:
                 async with self._connected(until_ms) as channel:
                     await self._prepare(channel, until_ms)
-                    return channel.endpoint, await self._send(channel, method, request, until_ms)
+                    reply = await self._send(channel, method, request, until_ms)
+                    if isinstance(reply, pb.RangeResponse | pb.TxnResponse):
+                        self._revision = max(self._revision, reply.header.revision)
+                    return channel.endpoint, reply
             except Unavailable:
                 # A try with almost no time left would replace this error with a timeout.
                 if self._left_ms(until_ms) <= 2 * ROUND_PAUSE_MS:
@@ -259,12 +314,16 @@ class EtcdConnection:
 
     async def _prepare(self, channel: EtcdChannel, until_ms: float) -> None:
         """Log in and verify the node, unless that is done. Raises: Unavailable, InvalidRequest."""
+        await self._ensure_login(channel, until_ms)
+        is_trusted = channel.is_verified and channel.endpoint not in self._outvoted
+        if self.marker is not None and not is_trusted:
+            await self._verify(channel, self.marker, until_ms)
+
+    async def _ensure_login(self, channel: EtcdChannel, until_ms: float) -> None:
         if self._login is not None and channel.token is None:
             async with channel.logging_in:
                 if channel.token is None:
                     channel.token = await self._log_in(channel, self._login, until_ms)
-        if self.marker is not None and not channel.is_verified:
-            await self._verify(channel, self.marker, until_ms)
 
     async def _log_in(self, channel: EtcdChannel, login: EtcdLogin, until_ms: float) -> str:
         request = pb.AuthenticateRequest(name=login.user, password=login.password)
@@ -287,9 +346,12 @@ class EtcdConnection:
         return token
 
     async def _verify(self, channel: EtcdChannel, marker: Marker, until_ms: float) -> None:
-        endpoint = channel.endpoint
+        endpoint, known = channel.endpoint, self._revision
         reply = await self._send(channel, RANGE, pb.RangeRequest(key=marker.key), until_ms)
-        if reply.kvs and marker.is_ours(reply.kvs[0].value):
+        is_ours = bool(reply.kvs) and marker.is_ours(reply.kvs[0].value)
+        if is_ours and (reply.header.revision < known or endpoint in self._outvoted):
+            await self.compare()
+        if is_ours and endpoint not in self._outvoted:
             channel.is_verified = True
             self.strangers.pop(endpoint, None)
             return

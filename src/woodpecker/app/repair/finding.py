@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from woodpecker.app.repair.adopting import (
+    is_current,
+)
+from woodpecker.app.repair.inventory import take_inventory
 from woodpecker.app.repair.log_holds import Journals
 from woodpecker.app.repair.report import Findings
-from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import keeper_of
 from woodpecker.client.notes import name_notes, read_note
@@ -16,7 +20,7 @@ from woodpecker.codec.endmark import is_mark_size
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Options
 from woodpecker.core.staleness import StaleMetadata, is_reservation, known_ids
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 8
@@ -60,7 +64,9 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
     named = await name_notes(env, notes.NAMES)
     manifests = await all_manifests(env)
     known = {log_id for manifest in manifests for log_id in known_ids(manifest)}
-    checks = _Checks(env, findings, await Journals.load(env), accept_loss=accept_loss)
+    journals = await Journals.load(env)
+    on_nodes = {log_id for log_id, name in with_data.items() if name}
+    checks = _Checks(env, findings, journals, on_nodes, accept_loss=accept_loss)
     living = [one for one in manifests if not one.is_tombstone]
     verdicts = await in_pool(checks.is_stale, living, LOGS_AT_ONCE)
     old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]
@@ -73,8 +79,11 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
                 f"whether the data under {log_id}/ is another store's. It stays"
             )
         elif log_id in with_data:
-            old.append(OldLog(_guess(env, log_id, noted, with_data[log_id]), is_new=True))
-    is_old = bool(old) or not await store_id_in(env.catalog.store)
+            guess = _guess(env, log_id, noted, with_data[log_id])
+            if noted is None and (journals.expected or await _ends_elsewhere(env, guess)):
+                guess = replace(guess, awaited=journals.expected)
+            old.append(OldLog(guess, is_new=True))
+    is_old = bool(old) or not await is_current(env)
     return await _without_losers(env, old + checks.doubtful(old, is_old=is_old))
 
 
@@ -82,18 +91,27 @@ class _Checks:
     """Checks logs for one repair, and remembers those whose journals have not answered."""
 
     def __init__(
-        self, env: Environment, findings: Findings, journals: Journals, *, accept_loss: bool
+        self,
+        env: Environment,
+        findings: Findings,
+        journals: Journals,
+        on_nodes: set[str],
+        *,
+        accept_loss: bool,
     ) -> None:
         self._env = env
         self._findings = findings
         self._journals = journals
+        self._on_nodes = on_nodes
         self._accept_loss = accept_loss
         self._unanswered: list[tuple[OldLog, bool]] = []
 
     async def is_stale(self, manifest: Manifest, note: str = "") -> bool:
         """Check a stored manifest, or the one from the ``note`` of a name that the metadata lacks."""
         try:
-            search = await self._env.staleness.check_log(manifest, is_thorough=True)
+            search = await self._env.staleness.check_log(
+                manifest, is_thorough=True, asks_journals=manifest.log_id in self._on_nodes
+            )
             if note:
                 await self._env.staleness.check_noted(note)
         except StaleMetadata:
@@ -145,6 +163,21 @@ async def _without_losers(env: Environment, logs: list[OldLog]) -> list[OldLog]:
         for one in logs
         if one.manifest.name not in claimed or not await is_placeholder(env, one.manifest)
     ]
+
+
+async def _ends_elsewhere(env: Environment, guess: Manifest) -> bool:
+    """Whether the last segment of a log without notes may have come from journals.
+
+    Mode ``object`` would have left an end mark, and mode ``file`` pads its blocks.
+    """
+    last = None
+    # The log's plan reports damage, which must not keep the other logs from their repair.
+    with suppress(Corrupt):
+        last = max((await take_inventory(env, guess)).copies, key=lambda one: one.id, default=None)
+    if last is None or last.kind is not Kind.OBJECT or guess.options.mode is Kind.FILE:
+        return False
+    pages = env.places.objects("").list(keys.segment_prefix(guess.log_id, last.id))
+    return not [info async for page in pages for info in page]
 
 
 def _guess(env: Environment, log_id: str, noted: Manifest | None, name_on_nodes: str) -> Manifest:

@@ -46,7 +46,7 @@ class Journals:
     def __init__(self, env: Environment, noted: list[Member], records: list[NodeRecord]) -> None:
         self._env = env
         self._records = records
-        self._expected = expected_journals(noted, records)
+        self.expected = expected_journals(noted, records)
 
     @classmethod
     async def load(cls, env: Environment) -> Journals:
@@ -57,7 +57,7 @@ class Journals:
 
     def missing(self, log: Manifest, answered: Collection[str]) -> str:
         """Name those that may hide entries of a log, or return ""."""
-        expected = self._expected if log.awaited is None else log.awaited
+        expected = self.expected if log.awaited is None else log.awaited
         # One that has only just registered may not have been asked.
         silent = {one.node for one in self._records if not is_retired(one)} - set(answered)
         return missing_journals(expected, self._records, silent, replicas=log.options.replicas)
@@ -65,13 +65,13 @@ class Journals:
     async def close_log(self, catalog: Catalog, stored: Manifest | None, log: Manifest) -> None:
         """Store the old manifest or the note of a log in a form that everybody refuses [C582]."""
         await _announce(self._env, log.name)
-        closed = replace(log, awaited=self._expected, token=self._env.runtime.token())
+        closed = replace(log, awaited=self.expected, token=self._env.runtime.token())
         await catalog.change(log.name, RepairLog(stale=stored, manifest=closed))
 
     async def give_up(self) -> None:
         """Delete the notes of those that have not returned, so that no later repair waits for them."""
         registered = {one.node for one in self._records}
-        if gone := [notes.journal(one) for one in self._expected if one.node not in registered]:
+        if gone := [notes.journal(one) for one in self.expected if one.node not in registered]:
             await self._env.places.objects("").delete(gone)
 
 

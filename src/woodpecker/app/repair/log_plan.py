@@ -5,10 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import field, replace
 
+from woodpecker.app.repair.adopting import (
+    is_current,
+)
 from woodpecker.app.repair.inventory import Inventory, take_inventory
 from woodpecker.app.repair.log_holds import Journals, JournalsMissing
 from woodpecker.app.repair.log_options import last_settings, with_settings
-from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import Search, keeper_of
 from woodpecker.client.notes import read_note
@@ -91,14 +93,15 @@ async def _check_journals(
     env: Environment, old: Manifest, search: Search, found: Inventory, *, accept_loss: bool
 ) -> list[str]:
     """Return what is given up with the journals that have not answered. Raises: JournalsMissing."""
-    if not (search.has_journals or old.awaits_journals):
+    is_on_nodes = any(one.kind is Kind.QUORUM for one in found.copies)
+    if not (search.has_journals or old.awaits_journals or is_on_nodes):
         return []
     missing = (await Journals.load(env)).missing(old, found.answered)
     if not (missing or found.silent):
         return []
     where = missing or f"the journal of {', '.join(found.silent)}"
     text = f"log {old.name!r} may have more entries in {where}"
-    if not await store_id_in(env.catalog.store):
+    if not await is_current(env):
         # Journals cannot start without metadata, so their silence says nothing yet.
         raise JournalsMissing(f"{text}. Start them after this repair, and then repair again")
     if not accept_loss:

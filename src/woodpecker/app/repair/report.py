@@ -16,6 +16,7 @@ class Findings:
     unknown: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     holds: list[RecoveryHold] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
     def add(self, other: Findings) -> None:
         """Append the findings of another step."""
@@ -23,3 +24,4 @@ class Findings:
         self.unknown += other.unknown
         self.problems += other.problems
         self.holds += other.holds
+        self.warnings += other.warnings

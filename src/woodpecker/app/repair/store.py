@@ -5,6 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+from woodpecker.app.repair.adopting import (
+    adopt,
+    check_endpoints,
+    is_current,
+    refuse_second,
+    refuse_unfamiliar,
+)
 from woodpecker.app.repair.finding import (
     OldLog,
     all_manifests,
@@ -19,7 +26,6 @@ from woodpecker.app.repair.rebuilding import Rebuilding, fence_empty_end
 from woodpecker.app.repair.replicas import relist_snapshots
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service import plan_service, repair_service, stop_service
-from woodpecker.app.store.marker import restore_marker, store_id_in
 from woodpecker.client.environment import Environment
 from woodpecker.client.option_notes import list_options, newest_options
 from woodpecker.client.retention import drop_trimmed
@@ -53,21 +59,30 @@ class RepairPlan:
     logs: list[OldLog]
     findings: Findings
     accept_loss: bool
+    adopts: bool = False
 
 
-async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairPlan:
-    """Compare the metadata with the data, without writing anything."""
+async def plan_repair(
+    env: Environment, *, accept_loss: bool = False, new_metadata: bool = False
+) -> RepairPlan:
+    """Compare the metadata with the data, without writing anything.
+
+    Args:
+        new_metadata: adopt this metadata even if the store has used another [C583].
+    """
     if not env.has_rights:
         raise InvalidRequest(f"a repair needs credentials for {env.url}")
     await env.require_whole()
-    findings = Findings()
+    findings = Findings(warnings=await check_endpoints(env))
+    if not new_metadata:
+        await refuse_unfamiliar(env)
     logs = await find_old_logs(env, findings, accept_loss=accept_loss)
     for log in logs:
         try:
             plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
         except JournalsMissing as error:
             findings.problems.append(str(error))
-            if not log.manifest.awaits_journals:
+            if log.is_new or not log.manifest.awaits_journals:
                 findings.changes.append(
                     f"log {log.manifest.name!r} is closed until its journals answer"
                 )
@@ -80,20 +95,23 @@ async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairP
         if manifest.name not in names:
             findings.add(await relist_snapshots(env, manifest, dry_run=True))
     findings.add(await plan_service(env, names))
-    if not await store_id_in(env.catalog.store):
+    if adopts := new_metadata or not await is_current(env):
         findings.changes.append(
-            f"{env.catalog.store.url} becomes the store's metadata. It is empty, so check that URL "
-            "first: a store must never be used with two sets of metadata"
+            f"{env.catalog.store.url} becomes the store's metadata, and any other is refused from then on"
         )
+    if findings.changes and not new_metadata:
+        await refuse_second(env)
     findings.holds = await find_holds(env)
-    return RepairPlan(logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss)
+    return RepairPlan(
+        logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss, adopts=adopts
+    )
 
 
 async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     """Repair the store, and report what was done. It can be cancelled and repeated [L42]."""
     if env.read_only:
         raise InvalidRequest("this client was opened read_only=True: nothing can be repaired")
-    findings = Findings()
+    findings = Findings(warnings=plan.findings.warnings)
     # The store may have changed while the operator was reading the plan.
     logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
     await stop_service(env, [log.manifest.name for log in logs])
@@ -109,13 +127,14 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
             findings.problems.append(str(error))
     await clear_lifted(env)
     if not findings.problems:
-        if plan.accept_loss and await store_id_in(env.catalog.store):
+        if plan.accept_loss and await is_current(env):
             await (await Journals.load(env)).give_up()
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
         findings.add(await repair_service(env, accept_loss=plan.accept_loss))
     # LogStore nodes need the marker to start, so it is also written if something is left to do.
-    if await restore_marker(env.places.objects(""), env.catalog.store):
+    if plan.adopts:
+        await adopt(env)
         findings.changes.append(f"{env.catalog.store.url} is now the store's metadata")
     findings.holds = await find_holds(env)
     return _with_unknown(findings)
@@ -153,7 +172,9 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
     try:
         plan = await plan_log(env, old, accept_loss=accept_loss)
     except JournalsMissing:
-        if old.name == log.manifest.name and not (old.awaits_journals or old.deleting):
+        if old.name == log.manifest.name and not (
+            old.deleting or (stored and stored.awaits_journals)
+        ):
             await (await Journals.load(env)).close_log(catalog, stored, old)
         raise
     if plan.is_deleted or old.is_tombstone:

@@ -33,6 +33,12 @@ def repair(
             "--accept-loss", help="Go on without the data and journals that cannot be found."
         ),
     ] = False,
+    new_metadata: Annotated[
+        bool,
+        typer.Option(
+            "--new-metadata", help="Replace the store's metadata with that of --metadata."
+        ),
+    ] = False,
     resume_retention: Annotated[
         list[str] | None,
         typer.Option(
@@ -54,7 +60,7 @@ def repair(
     if not dry_run:
         session.writable()
     if resume_retention:
-        if dry_run or accept_loss:
+        if dry_run or accept_loss or new_metadata:
             raise InvalidRequest(
                 "--resume-retention repairs nothing: give it without the other flags"
             )
@@ -64,7 +70,9 @@ def repair(
     with allowing_lost_metadata():
         # A read-only client could not open a store whose SQLite file is missing.
         plan = session.with_client(
-            lambda client: plan_repair(client.environment, accept_loss=accept_loss),
+            lambda client: plan_repair(
+                client.environment, accept_loss=accept_loss, new_metadata=new_metadata
+            ),
             reads=bool(session.config["read_only"]),
         )
     findings, is_applied = plan.findings, False
@@ -102,6 +110,7 @@ def _show(session: Session, title: str, findings: Findings, *, known: list[str])
     for heading, lines in (
         (title, findings.changes),
         ("The repair cannot know", [line for line in findings.unknown if line not in known]),
+        ("Warnings", findings.warnings),
         ("Problems", findings.problems),
         ("On hold", [f"{hold.text}  {hold.command}" for hold in findings.holds]),
     ):
