@@ -59,6 +59,7 @@ from woodpecker.core.manifest import (
 )
 from woodpecker.core.membership import Load, NodeRecord, NodeState
 from woodpecker.core.node_disk import DiskState
+from woodpecker.core.pairing import Pairing
 from woodpecker.core.proofs import Tokens
 from woodpecker.core.register import (
     BatchResult,
@@ -289,6 +290,14 @@ COST_MANIFEST = Manifest(
 )
 
 # Format 3 came with feature level 5.
+CLOSED = replace(
+    COST_MANIFEST,
+    awaited=(Member(node="n1", incarnation="1" * 32),),
+    deleting=False,
+    deleted_at_ms=None,
+)
+SERIAL = records.Serial(number=7, token="5" * 32)
+PAIRING = Pairing(metadata="etcd://h1:2379,h2:2379/wal", objects="s3://bucket/wal")
 INDEXED_MANIFEST = replace(
     COST_MANIFEST,
     options=Options(),
@@ -649,6 +658,11 @@ JSON = [
     Golden(
         file="snapshots.v1.json", make=lambda: records.encode_snapshots(SNAPSHOTS), value=SNAPSHOTS
     ),
+    Golden(
+        file="manifest-closed.v4.json", make=lambda: records.encode_manifest(CLOSED), value=CLOSED
+    ),
+    Golden(file="serial.v1.json", make=lambda: records.encode_serial(SERIAL), value=SERIAL),
+    Golden(file="pairing.v1.json", make=lambda: records.encode_pairing(PAIRING), value=PAIRING),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
     # As commit 3a66e54 writes it.
     Golden(

@@ -185,7 +185,15 @@ def test_the_keys_of_notes_stay_as_commit_d63d61fd_wrote_them():
     assert notes.name_prefix("orders") == "names/b4/b47e5f278b024151d3047ab9cc789b9d-"
 
 
-@pytest.mark.parametrize("kind", [notes.NAMES, "anchor", "moved-file", "moved-object"])
+def test_the_keys_of_options_and_journals_stay_readable():
+    note = notes.parse(f"{'ab' * 16}/sealed/note-options-000000000007-{'cd' * 16}")
+    assert (note.kind, note.number, note.digest) == (notes.OPTIONS, 7, "cd" * 16)
+    assert notes.journal(notes.noted_journal("journals/n1/ef")) == "journals/n1/ef"
+
+
+@pytest.mark.parametrize(
+    "kind", [notes.NAMES, "anchor", "moved-file", "moved-object", "options-000000000002"]
+)
 async def test_verify_names_a_damaged_note_and_rewrites_it(tmp_path, kind):
     async with wp.connect(tmp_path, background=False) as client:
         log = await client.create_log("a", mode="object")

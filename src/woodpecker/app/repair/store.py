@@ -33,6 +33,7 @@ from woodpecker.client.sealing import seal_log
 from woodpecker.codec import keys
 from woodpecker.core.commands import BuryLog, OpenWriter, Ownership, RepairLog
 from woodpecker.core.manifest import Manifest
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.catalog import Catalog
@@ -94,7 +95,12 @@ async def plan_repair(
     for manifest in await all_manifests(env):
         if manifest.name not in names:
             findings.add(await relist_snapshots(env, manifest, dry_run=True))
-    findings.add(await plan_service(env, names))
+    try:
+        findings.add(await plan_service(env, names))
+    except StaleMetadata:
+        # Logs without a name may be the service's, which shows only once they are repaired.
+        if not logs:
+            raise
     if adopts := new_metadata or not await is_current(env):
         findings.changes.append(
             f"{env.catalog.store.url} becomes the store's metadata, and any other is refused from then on"

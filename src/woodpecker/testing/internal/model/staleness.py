@@ -17,6 +17,7 @@ from woodpecker.core.staleness import Evidence, Stage, first_unknown
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.model.empty_segment import EmptySegmentModel
+from woodpecker.testing.internal.model.option_notes import OptionNotesModel
 
 OPEN, CLOSED, SEALED = ids.State.OPEN, ids.State.CLOSED, ids.State.SEALED
 VERSIONS = ((), (OPEN,), (CLOSED,), (SEALED,), (SEALED, OPEN))
@@ -93,8 +94,16 @@ STALENESS = cases.Part(
             for kind in ids.Kind
         ),
         cases.World(name="an empty segment", make=EmptySegmentModel),
+        cases.World(name="notes of options", make=OptionNotesModel),
     ),
     mutants=(
+        cases.Mutant(
+            name="options are noted without a number",
+            make=partial(OptionNotesModel, raises_number=False),
+        ),
+        cases.Mutant(
+            name="options are not read again", make=partial(OptionNotesModel, reads_again=False)
+        ),
         cases.Mutant(
             name="a segment stays empty", make=partial(EmptySegmentModel, sends_empty_block=False)
         ),
