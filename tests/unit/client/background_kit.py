@@ -13,6 +13,7 @@ from typing import Any
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
+from woodpecker.client.option_notes import list_options
 from woodpecker.client.reader import read
 from woodpecker.codec import endmark, keys, notes
 from woodpecker.core.commands import CreateLog
@@ -297,6 +298,7 @@ async def orphans(env: Environment, world: World, log: Log) -> list[str]:
     needed |= {page.key for page in manifest.pages}
     needed |= {page.key async for page in env.history(manifest).inner_pages(manifest)}
     needed |= {notes.anchor(manifest), notes.plain(log.log_id, notes.IMPORTED)}
+    needed |= {one.key for one in sorted(await list_options(log._env, log.log_id))[-2:]}
     blocks_of = set()
     async for segment in env.segments(manifest):
         if segment.sealed is not None:

@@ -53,6 +53,8 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
+    "serial": records.decode_serial,
+    "pairing": records.decode_pairing,
     "heartbeats": records.decode_heartbeats,
     "snapshots": records.decode_snapshots,
     "needs": needs.decode_needs,

@@ -1,5 +1,10 @@
 """Rebuilds old or lost metadata from the data, for ``woodpecker repair``.
 
+``store.py`` runs the steps. ``adopting.py`` checks that the metadata is the intended one,
+``finding.py`` finds the old logs, ``log_plan.py`` and ``log_options.py`` plan each one, and
+``rebuilding.py`` builds its manifest. What the repair cannot know goes on hold (``log_holds.py``),
+and ``holds.py`` lists that for the operator.
+
 A streaming service with old metadata is repaired in three steps:
 
 1. Each change of topics or splits leaves a *stamp* in the bucket. ``streaming/metadata/stamps.py``

@@ -79,18 +79,7 @@ async def plan_repair(
         await refuse_unfamiliar(env)
     logs = await find_old_logs(env, findings, accept_loss=accept_loss)
     for log in logs:
-        try:
-            plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
-        except JournalsMissing as error:
-            findings.problems.append(str(error))
-            if log.is_new or not log.manifest.awaits_journals:
-                findings.changes.append(
-                    f"log {log.manifest.name!r} is closed until its journals answer"
-                )
-        except WoodpeckerError as error:
-            findings.problems.append(str(error))
-        else:
-            findings.add(Findings(changes=[_describe(log, plan)], unknown=plan.given_up))
+        findings.add(await _plan_one(env, log, accept_loss=accept_loss))
     names = {log.manifest.name for log in logs}
     for manifest in await all_manifests(env):
         if manifest.name not in names:
@@ -150,6 +139,18 @@ def _with_unknown(findings: Findings) -> Findings:
     if findings.changes:
         findings.unknown[:0] = UNKNOWN
     return findings
+
+
+async def _plan_one(env: Environment, log: OldLog, *, accept_loss: bool) -> Findings:
+    try:
+        plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
+    except JournalsMissing as error:
+        is_closed = log.manifest.awaits_journals and not log.is_new
+        text = f"log {log.manifest.name!r} is closed until its journals answer"
+        return Findings(changes=[] if is_closed else [text], problems=[str(error)])
+    except WoodpeckerError as error:
+        return Findings(problems=[str(error)])
+    return Findings(changes=[_describe(log, plan)], unknown=plan.given_up)
 
 
 def _describe(log: OldLog, plan: LogPlan) -> str:
