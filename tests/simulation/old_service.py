@@ -190,11 +190,11 @@ class Story:
                 assert {row.offset: row.value for row in rows} == values, f"{name}:{number} differs"
 
 
-def tell(scenario, seed=0, **setup):
+def tell(scenario, seed=0, kind=Story, **setup):
     """Run ``scenario(story)`` on a new cluster, and return its result."""
 
     async def run():
-        story = Story(seed, **setup)
+        story = kind(seed, **setup)
         async with asyncio.timeout(2_000):
             await story.start()
             result = await scenario(story)

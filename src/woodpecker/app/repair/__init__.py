@@ -13,4 +13,8 @@ A streaming service with old metadata is repaired in three steps:
    ``streaming/core/backup/repairing.py`` derives the splits and counters, and
    ``streaming/core/channels/recovering.py`` the topics.
 3. ``service.py`` stores those records, and lets the members resume.
+
+What no log shows, members note in the bucket (``streaming/metadata/notes.py``): whether logins are
+demanded, Kafka's ids and the default retention. ``logins.py`` closes the service before step 2.
+``service_evidence.py`` keeps a change that is under way from counting as damage.
 """

@@ -1,0 +1,61 @@
+"""A repair after any history of an operator loses nothing, and opens nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from tests.seeds import seeds
+from tests.simulation.operator_history import run_seed
+
+from woodpecker.app.repair import log_holds, store
+from woodpecker.client import option_notes
+from woodpecker.core.staleness import StaleMetadata
+from woodpecker.streaming.metadata import access
+
+MOST_SEEDS = 60
+
+
+def nothing(*_):
+    return asyncio.sleep(0)
+
+
+# Each has the failures that it must cause, and its mutations.
+MUTANTS = {
+    "a repair does not wait for journals": (
+        "used twice|differs|other topics|lost entries",
+        [(log_holds, "missing_journals", lambda *_, **__: "")],
+    ),
+    "lost rules count as open": (
+        "a stranger is admitted",
+        [(access, "safe_rules", lambda rules, *_, **__: rules)],
+    ),
+    "an old retention applies": (
+        "the ledger has lost entries",
+        [(store, "pause_retention", nothing), (option_notes, "_note", nothing)],
+    ),
+}
+
+
+@pytest.mark.parametrize("seed", seeds(3, slow=20))
+def test_a_random_history_survives_the_loss_of_its_metadata(seed):
+    run_seed(seed)
+
+
+def search():
+    for seed in range(MOST_SEEDS):
+        # A log that is refused fails the test too, but a mutant must be shown to do real harm.
+        with suppress(StaleMetadata):
+            run_seed(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.timeout(600)
+def test_a_mutant_is_caught(name, monkeypatch):
+    failure, mutations = MUTANTS[name]
+    for mutation in mutations:
+        monkeypatch.setattr(*mutation)
+    with pytest.raises(AssertionError, match=failure):
+        search()
