@@ -125,9 +125,9 @@ async def site(runtime=None, *, background=False):
         yield Site(runtime, store, source)
 
 
-async def entries_of(store):
+async def entries_of(store, *names):
     found = {}
-    for name in await store.list_logs():
+    for name in names or await store.list_logs():
         log = await store.open_log(name)
         found[name] = [(entry.seq, bytes(entry.payload)) async for entry in log.read()]
         found[name] += [

@@ -291,7 +291,7 @@ async def test_a_restore_that_is_killed_at_any_request_leaves_all_or_nothing_and
         await service.context.groups.log_of("g").commit("g", {orders.vcid: Committed(offset=1)})
         before, entries = (
             await everything(client, "orders"),
-            (await entries_of(here.store))["ledger"],
+            (await entries_of(here.store, "ledger"))["ledger"],
         )
         await here.back_up()
         here.source.faults.max_delay_ms, outcomes = 10, set()
@@ -317,7 +317,7 @@ async def test_a_restore_that_is_killed_at_any_request_leaves_all_or_nothing_and
             assert await everything(client, "orders") == before
             vcid = (await client.open_channel("orders")).vcid
             assert (await service.context.groups.committed("g"))[vcid].offset == 1
-            assert (await entries_of(here.store))["ledger"] == entries
+            assert (await entries_of(here.store, "ledger"))["ledger"] == entries
         await task
         assert outcomes == {False, True}
         used = {one.record.log for one in (await service.records.all(PCHANNELS)).values()}
@@ -410,7 +410,7 @@ async def test_retention_does_not_empty_an_old_backup(keeps_expired, kept, caplo
         )
         await asyncio.sleep(ARCHIVED_S)
         assert len(await read(await client.open_channel("copy"))) == 4 * kept
-        assert len((await entries_of(here.store))["copy"]) == 2 * kept
+        assert len((await entries_of(here.store, "copy"))["copy"]) == 2 * kept
         assert ("channel alter copy --retention-age-s 1000" in caplog.text) == kept
         assert ("--keep-expired" in caplog.text) != kept
         async with here.restored() as copy, service_on(copy) as restored:
