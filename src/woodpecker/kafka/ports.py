@@ -391,7 +391,7 @@ class Partition(Protocol):
         """Return the quotas on reading that apply now. ``fetch`` leaves them to its caller."""
 
     def peek(self) -> Fetched:
-        """Return the partition's offsets without batches. The start is -1 if it needs a read."""
+        """Return the partition's offsets without batches. The start may be too low after a trim."""
 
     def is_near_end(self, offset: int, most_bytes: int) -> bool:
         """Return whether all batches from ``offset`` on are in memory, and no larger than this."""

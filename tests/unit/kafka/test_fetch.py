@@ -90,7 +90,8 @@ def starts(found):
 async def delete_records(client, index, before):
     one = DeleteRecordsPartition(partition_index=index, offset=before)
     topics = [DeleteRecordsTopic(name="t", partitions=[one])]
-    await client.ask(DeleteRecordsRequest(topics=topics, timeout_ms=1000))
+    response = await client.ask(DeleteRecordsRequest(topics=topics, timeout_ms=1000))
+    return response.topics[0].partitions[0]
 
 
 async def leader_of(service, index=0):
@@ -380,3 +381,23 @@ async def test_a_connection_with_a_cache_gets_what_a_new_connection_gets(seed):
                 elif any(one.records):
                     head = read_head(one.records[0])
                     offsets[one.partition_index] = head.base_offset + head.count
+
+
+@pytest.mark.parametrize("isolation_level", [0, 1])
+@on_virtual_time
+async def test_partitions_that_do_not_fit_have_their_true_offsets(isolation_level):
+    """A client such as aiokafka takes any high watermark for the partition's end."""
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", partitions=4)
+        for index in (0, 1, 1, 2, 2, 2):
+            await client.produce("t", batch(bytes(100)), index)
+        await delete_records(client, 2, 1)
+        *found, unknown = await fetch(
+            client, [0, 0, 1, 0, 0], max_bytes=1, isolation_level=isolation_level
+        )
+        assert sizes(found) == [BATCH_BYTES, 0, 0, 0]
+        assert [one.high_watermark for one in found] == [1, 2, 3, 0]
+        assert [one.last_stable_offset for one in found] == [1, 2, 3, 0]
+        assert starts(found) == [0, 0, 1, 0]
+        assert unknown.error_code == Error.UNKNOWN_TOPIC_OR_PARTITION

@@ -367,15 +367,17 @@ class _FetchPoll:
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
         """Read what is new in a partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         index = asked.partition
-        if (self._size or self._is_starved) and self._is_full:
-            topic.reads.setdefault(
-                position, _Read([self._encoders.partition(index, -1, -1, -1, 0)])
-            )
-            return
         partition = await self._context.partitions.open(topic.name, index)
         if asked.current_leader_epoch not in (-1, partition.leader_epoch):
             raise _wrong_epoch(asked.current_leader_epoch, partition.leader_epoch)
         read = topic.reads.get(position)
+        if (self._size or self._is_starved) and self._is_full:
+            if read is None or not read.size_bytes:
+                # Clients take these offsets for true, even if they come without records.
+                read = topic.reads[position] = _Read([b""])
+                self._limited.pop((topic, position), None)
+                self._describe(read, asked, known := partition.peek(), known.stable)
+            return
         if read is not None:
             self._limited.pop((topic, position), None)
             # What was read under another leader, or from a deleted topic, may not exist here.
