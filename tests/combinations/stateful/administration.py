@@ -189,6 +189,15 @@ class DeleteRecords(Step):
         if trial.reference.is_mirrored:
             await _require_refusal_by_mirror(deleting)
             return
+        policy = trial.reference.policy
+        if policy.compact and not policy.retention_age_s and not policy.retention_bytes:
+            try:
+                require(False, "a compacted topic accepts DeleteRecords", await deleting)
+            except Failed as failed:
+                require_equal(
+                    failed.error, Error.POLICY_VIOLATION, "a compacted topic's error code"
+                )
+            return
         start = await deleting
         trial.reference.cut(partition, offset, "DeleteRecords")
         require(start >= offset, "DeleteRecords returns too low a start", start)

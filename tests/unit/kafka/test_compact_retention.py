@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
+from tests.unit.kafka.test_fetch import delete_records
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka import topic_settings
@@ -233,3 +234,31 @@ async def test_a_longer_retention_saves_old_messages_that_the_start_has_not_pass
             partition = await service.context.partitions.open("t", 0)
             assert (await partition.fetch(0, 1 << 20, 1_000)).batches
         assert await service.values("t") == sent
+
+
+@pytest.mark.parametrize("policy", ["compact", " compact, compact", "compact,delete", "delete", ""])
+@on_virtual_time
+async def test_delete_records_spares_a_topic_that_is_only_compacted(policy):
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"cleanup.policy": policy}, partitions=2)
+        await fill(client)
+        error, kept = (Error.POLICY_VIOLATION, [b"old"]) if policy.endswith("compact") else (0, [])
+        for index in (0, 1):
+            assert (await delete_records(client, index, -1)).error_code == error
+        assert await values(service) == [kept, kept]
+
+
+@on_virtual_time
+async def test_delete_records_follows_the_policy_which_a_native_trim_ignores():
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", partitions=2)
+        await fill(client)
+        channel = await service.native.alter_channel("t", compact=True)
+        assert (await delete_records(client, 1, -1)).error_code == Error.POLICY_VIOLATION
+        (message,) = [one async for one in channel.partition(0).consume("earliest", end="tail")]
+        await channel.partition(0).trim(message.position.after())
+        assert await values(service) == [[], [b"old"]]
+        await service.native.alter_channel("t", compact=False)
+        assert (await delete_records(client, 1, -1)).low_watermark == 1

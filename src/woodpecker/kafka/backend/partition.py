@@ -31,7 +31,11 @@ from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records
-from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, active_settings
+from woodpecker.streaming.core.channels.topic_attributes import (
+    LONG_MAX,
+    active_settings,
+    is_only_compacted,
+)
 from woodpecker.streaming.core.offsets import newest_of
 from woodpecker.streaming.core.read.isolation import last_stable
 from woodpecker.streaming.core.write.rates import Mode
@@ -81,6 +85,7 @@ class LedPartition:
         self._age_due_ms = float("-inf")
         self._young = 0, 0, 0.0  # under this age, nothing from this offset on expires until then
         self._configured = -1
+        self._is_only_compacted = False
         self.set_epoch_base(epoch_base)
 
     def set_epoch_base(self, epoch_base: int) -> None:
@@ -110,6 +115,7 @@ class LedPartition:
         """Apply topic settings that were read after the announcement with this revision."""
         if announced >= self._configured:
             self._configured = announced
+            self._is_only_compacted = is_only_compacted(topic.attributes)
             active = active_settings(topic.attributes)
             rules = self.rules = batch_rules(active, self._default_max_bytes)
             # An append time is this node's own, but its wall clock may be ahead of its ticks.
@@ -166,10 +172,9 @@ class LedPartition:
         return rates if rates and self._sequenced.has_partition(self.vcid) else ()
 
     def peek(self) -> Fetched:
-        """Return the partition's offsets without batches. The start is -1 if it needs a read."""
-        known = self._leader.starts.settled(self.vcid)
-        start = -1 if known is None else known.offset
-        first_open = self._first_open(max(start, 0))
+        """Return the partition's offsets without batches. The start may be too low after a trim."""
+        start = self._leader.starts.durable(self.vcid).offset
+        first_open = self._first_open(start)
         return Fetched(batches=(), start=start, end=self._view.end, first_open=first_open)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
@@ -372,6 +377,11 @@ class LedPartition:
         if refusal := self._sequenced.trim_refusal(self.vcid):
             await self._leader.settled()
             raise refused(refusal)
+        if self._is_only_compacted:
+            text = (
+                "the topic's cleanup.policy lacks delete: add it, or use `woodpecker channel trim`"
+            )
+            raise KafkaRefusal(Error.POLICY_VIOLATION, text)
         before = end if before == -1 else before
         if not 0 <= before <= end:
             raise KafkaRefusal(

@@ -18,6 +18,8 @@ from confluent_kafka import (
 from confluent_kafka.admin import (
     AclBinding,
     AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
     ConfigResource,
     NewPartitions,
     NewTopic,
@@ -218,10 +220,27 @@ class KafkaClient(Client):
         self._change(lambda admin: admin.create_partitions([NewPartitions(name, count)]))
 
     def trim(self, name, position):
-        def work(admin):
+        def delete_records(admin):
             places = [TopicPartition(name, *at) for at in _offsets(admin, name, position).items()]
             for future in admin.delete_records(places).values():
                 future.result()
+
+        def set_policy(admin, policy):
+            entry = ConfigEntry(
+                "cleanup.policy", policy, incremental_operation=AlterConfigOpType.SET
+            )
+            topic = ConfigResource("topic", name, incremental_configs=[entry])
+            admin.incremental_alter_configs([topic])[topic].result()
+
+        def work(admin):
+            topic = ConfigResource("topic", name)
+            if admin.describe_configs([topic])[topic].result()["cleanup.policy"].value != "compact":
+                delete_records(admin)
+                return
+            # As in Kafka, the policy must allow the deletion.
+            set_policy(admin, "compact,delete")
+            delete_records(admin)
+            set_policy(admin, "compact")
 
         self._ask(work)
 

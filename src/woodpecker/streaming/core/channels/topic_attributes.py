@@ -50,6 +50,12 @@ def never_expires(attributes: Iterable[tuple[str, str]]) -> bool:
     return words == {""} or ("compact" in words and "delete" not in words)
 
 
+def is_only_compacted(attributes: Attributes) -> bool:
+    """Whether the policy names ``compact`` but not ``delete``, which rules out DeleteRecords."""
+    words = policy_words(dict(attributes).get(PREFIX + POLICY, "delete"))
+    return "compact" in words and "delete" not in words
+
+
 def needs_repair(attributes: Attributes, age_s: int | None) -> bool:
     """Whether a topic breaks C37, as those that release 81fc9c8 stored may."""
     return age_s is not None and never_expires(attributes)
