@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -10,6 +11,10 @@ from pathlib import Path
 from weakref import WeakKeyDictionary
 
 WINDOWS_SHARE, WINDOWS_MOST_BYTES = 1 / 8, 1 << 30
+# Each limit has a file, and a label within it. A container cannot see the groups above its own,
+# such as an ECS task's, but version 1 reports their limit among its statistics.
+_V1_LIMITS = ("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit")
+_V2_LIMITS = ("memory.max", ""), ("memory.high", "")
 
 
 def available_bytes(root: Path = Path("/")) -> int:
@@ -35,18 +40,17 @@ def _limits(root: Path) -> Iterator[int]:
     except OSError:
         return
     for _, controllers, path in (line.split(":", 2) for line in groups):
-        if controllers not in ("", "memory"):
+        if controllers and "memory" not in controllers.split(","):
             continue
         mount = root / "sys/fs/cgroup" / controllers
-        name = "memory.limit_in_bytes" if controllers else "memory.max"
         # In a container the path may be the machine's, and the mount show the container's group alone.
         for group in (mount, *(mount / part for part in _ways(path))):
-            try:
-                text = (group / name).read_text().strip()
-            except OSError:
-                continue
-            if text.isdigit():
-                yield int(text)
+            for name, label in _V1_LIMITS if controllers else _V2_LIMITS:
+                try:
+                    text = (group / name).read_text()
+                except OSError:
+                    continue
+                yield from map(int, re.findall(rf"(?m)^{label}\s*(\d+)\s*$", text))
 
 
 def _ways(path: str) -> Iterator[Path]:

@@ -31,6 +31,9 @@ MIB = 1 << 20
         ("0::/\n", {"memory.max": "536870912"}),  # a container, as it sees itself
         ("0::/a.slice/b.service\n", {"a.slice/memory.max": "536870912", "a.slice/b.service/memory.max": "max"}),
         ("4:memory:/docker/1\n0::/\n", {"memory/memory.limit_in_bytes": "536870912"}),
+        ("0::/a.service\n", {"a.service/memory.max": "max", "a.service/memory.high": "536870912"}),
+        ("4:memory:/ecs/task/1\n", {"memory/memory.stat": "cache 0\nhierarchical_memory_limit 536870912\nrss 1"}),
+        ("4:cpu,memory:/a\n", {"cpu,memory/a/memory.limit_in_bytes": "536870912"}),
     ],
 )  # fmt: skip
 def test_the_lowest_limit_counts(tmp_path: Path, groups: str, limits: dict[str, str]) -> None:
