@@ -151,11 +151,19 @@ class OutOfRange(WoodpeckerError):
 class Unavailable(WoodpeckerError):
     """A store, node or disk did not respond in time, or another process did not release a lock.
 
-    The call changed nothing, unless the documentation of that call says otherwise.
+    The call changed nothing, unless its documentation says otherwise, or the error is also an
+    ``OutcomeUnknown``. It can be both for a call that is safe to repeat, such as a deletion.
     """
 
     code = "unavailable"
     retryable = True
+
+
+class Unconfirmed(OutcomeUnknown, Unavailable):
+    """Internal: an outage has interrupted a change that may take effect, and is safe to repeat.
+
+    Programs catch it by either base, because releases up to 0.3.0 raised ``Unavailable`` for it.
+    """
 
 
 class Corrupt(WoodpeckerError):

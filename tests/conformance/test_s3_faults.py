@@ -173,8 +173,9 @@ async def test_a_part_that_times_out_is_sent_again(make, proxy):
 async def test_a_deletion_that_lands_late_is_not_reported_as_undone(make, proxy):
     await make().create(KEY, b"one")
     proxy.add(FaultRule(fault=Fault.CUT_COMMIT))
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknown) as caught:
         await make(proxy.endpoint).delete([KEY])
+    assert isinstance(caught.value, Unavailable), "programs for 0.3.0 catch this"
     await proxy.settle()
     assert await make().head(KEY) is None
 

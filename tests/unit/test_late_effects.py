@@ -1,4 +1,4 @@
-"""A call whose effect may still come raises ``OutcomeUnknown``, and never ``Unavailable``."""
+"""A call whose effect may still come raises ``OutcomeUnknown``, which older handlers catch too."""
 
 from __future__ import annotations
 
@@ -14,6 +14,11 @@ from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+
+
+def is_caught_as_before(error):
+    """Release 0.3.0 raised Unavailable here, and 0.4.0 OutcomeUnknown."""
+    return isinstance(error, Unavailable) and error.code == "outcome_unknown"
 
 
 class Vanishing(MemoryObjectStore):
@@ -47,10 +52,11 @@ async def test_an_object_that_was_put_before_an_outage(reply):
     async with connect_through(bucket, "s3://bucket/wal", **options) as client:
         objects = (await client.create_log("a")).objects
         bucket.last_reply = reply
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknown, check=is_caught_as_before):
             await objects.put("state", b"x")
-        with pytest.raises(Unavailable):
+        with pytest.raises(Unavailable) as caught:
             await objects.put("other", b"x")
+        assert not isinstance(caught.value, OutcomeUnknown)
         bucket.is_gone = False
         assert [one.name for one in await objects.list()] == ["state"]
 
@@ -61,7 +67,7 @@ async def test_a_catalog_of_backups_that_was_written_before_an_outage():
     place = BackupRepository(bucket, VirtualRuntime())
     await place.prepare()
     bucket.last_reply = "lost"
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknown, check=is_caught_as_before):
         await place.change(lambda catalog: replace(catalog, next_number=2))
 
 
@@ -70,7 +76,7 @@ async def test_a_change_of_a_channel_that_outlasts_its_call():
     async with a_distant_service() as service:
         await service.native.create_channel("t")
         set_trip_ms(service, 100_000)
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknown, check=is_caught_as_before):
             await service.native.alter_channel("t", retention_age_s=60)
         set_trip_ms(service, 0)
         await asyncio.sleep(100)

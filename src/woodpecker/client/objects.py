@@ -22,6 +22,7 @@ from woodpecker.errors import (
     NotWritten,
     OutcomeUnknown,
     Unavailable,
+    Unconfirmed,
 )
 from woodpecker.host.headroom import free_and_headroom
 from woodpecker.lazy_dataclasses import dataclass
@@ -122,7 +123,7 @@ class LogObjects:
             await store.delete([key])
             raise
         except Unavailable as error:
-            raise OutcomeUnknown(
+            raise Unconfirmed(
                 f"object {name!r} was written, unless log {self._log!r} has been deleted: {error}"
             ) from error
 

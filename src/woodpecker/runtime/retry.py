@@ -6,7 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.errors import OutcomeUnknown, Unavailable, Unconfirmed
 from woodpecker.runtime.runtime import Runtime
 
 FIRST_MS = 20.0
@@ -75,7 +75,7 @@ async def with_retries(
     """Call ``attempt`` until it raises none of ``errors``, at most ``tries`` times.
 
     Raises: the error of the last try, and any error that is not among ``errors`` at once.
-        Unavailable becomes OutcomeUnknown if an earlier try may have taken effect.
+        Unavailable becomes Unconfirmed if an earlier try may have taken effect.
     """
     backoff, is_in_doubt = Backoff(runtime), False
     try:
@@ -88,5 +88,5 @@ async def with_retries(
         return await attempt()
     except Unavailable as error:
         if is_in_doubt:
-            raise OutcomeUnknown(f"an earlier try may have taken effect: {error}") from error
+            raise Unconfirmed(f"an earlier try may have taken effect: {error}") from error
         raise

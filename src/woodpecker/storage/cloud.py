@@ -32,6 +32,7 @@ from woodpecker.errors import (
     NotFound,
     OutcomeUnknown,
     Unavailable,
+    Unconfirmed,
     WoodpeckerError,
 )
 from woodpecker.runtime.forks import use_threads_of
@@ -203,7 +204,7 @@ class CloudObjectStore:
                 raise StoreRefused(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
             raise
         except Unavailable as error:
-            raise OutcomeUnknown(f"a deletion may or may not take effect: {error}") from error
+            raise Unconfirmed(f"a deletion may or may not take effect: {error}") from error
 
     async def probe(self, feature: Feature) -> str | None:
         """See the port; what has been proven once is not asked again by this object."""
@@ -281,7 +282,9 @@ class CloudObjectStore:
     def _upload(self, key: str, attributes: Attributes | None, *, is_retried: bool) -> Upload:
         limit_ms = self._policy.part_limit_ms(key, PART_BYTES) if is_retried else 0
         if limit_ms not in self._upload_sessions:
-            settings = replace(self._settings, read_timeout_ms=limit_ms)
+            settings = replace(
+                self._settings, read_timeout_ms=limit_ms or self._settings.timeout_ms
+            )
             self._upload_sessions[limit_ms] = CloudSession(
                 settings, self._runtime, self._env, retries=TRIES
             )

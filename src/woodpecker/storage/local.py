@@ -27,6 +27,7 @@ from woodpecker.errors import (
     NotFound,
     OutcomeUnknown,
     Unavailable,
+    Unconfirmed,
 )
 from woodpecker.host.direct_file import delete_in_steps
 from woodpecker.host.directories import sync_directory
@@ -163,11 +164,11 @@ class LocalObjectStore:
         paths = await self._read("delete", lambda: self._paths_of(keys))
         plain = [path for key, path in paths.items() if not is_record(key)]
         if plain:
-            await self._write(plain[0], lambda: _delete_plain(self._mount, self._root, plain))
+            await self._delete(plain[0], lambda: _delete_plain(self._mount, self._root, plain))
         for key, path in paths.items():
             if is_record(key):
                 token, now_ms = self._stamp()
-                await self._write(
+                await self._delete(
                     key, self._with_reserve(partial(self._records.delete, path, token, now_ms))
                 )
 
@@ -338,6 +339,12 @@ class LocalObjectStore:
             return await self._pool.run(self._mount.checked(work, writes=True))
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
+
+    async def _delete(self, key: str, work: Callable[[], object]) -> None:
+        try:
+            await self._write(key, work)
+        except OutcomeUnknown as error:
+            raise Unconfirmed(str(error)) from error
 
     async def _write_scratch(self, key: str, work: Callable[[], T]) -> T:
         """Run work that touches only temporary files, so that it is harmless if it ends late."""

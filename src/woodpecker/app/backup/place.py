@@ -30,6 +30,7 @@ from woodpecker.errors import (
     NotFound,
     OutcomeUnknown,
     Unavailable,
+    Unconfirmed,
     WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
@@ -233,11 +234,11 @@ class BackupRepository:
             try:
                 with suppress(AlreadyExists):
                     await self.objects.create(form.version_key(newest.number + 1), data)
-                    failure = OutcomeUnknown
+                    failure = Unconfirmed
             except (OutcomeUnknown, Unavailable) as error:
                 reason = str(error)
                 if isinstance(error, OutcomeUnknown):
-                    failure = OutcomeUnknown
+                    failure = Unconfirmed
                 if is_disk_full(error):
                     # The old versions are the reserve with which a pruning can free a full disk.
                     spare = (await self.versions())[:-2]

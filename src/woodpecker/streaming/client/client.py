@@ -7,7 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Self
 
 from woodpecker.core.ids import check_name
-from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound
+from woodpecker.errors import (
+    AlreadyExists,
+    Closed,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    Unconfirmed,
+)
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
@@ -325,7 +332,12 @@ class StreamingClient:
             activate=tuple(settings),
         )
         announcements = self._layouts.announcements
-        info = await ask_coordinator(self._env, request, f"alter channel {name!r}", changes=True)
+        try:
+            info = await ask_coordinator(
+                self._env, request, f"alter channel {name!r}", changes=True
+            )
+        except OutcomeUnknown as error:
+            raise Unconfirmed(str(error)) from error
         check_applied(info, compact, retention_bytes, protected=protected)
         found = await partitions_of(self._env, info)
         if partitions is not None:

@@ -21,7 +21,7 @@ from typing import Any
 
 from msgspec import DecodeError, msgpack
 
-from woodpecker.errors import ALL_ERRORS, InvalidRequest, Unavailable
+from woodpecker.errors import ALL_ERRORS, InvalidRequest, Unavailable, Unconfirmed
 from woodpecker.testing.kafka_host.messages import HOST, LENGTH, READY, Call, Reply
 
 ANSWER_S = 120.0
@@ -40,7 +40,7 @@ main()
 """
 
 _ROOT = os.path.abspath(os.path.join(__file__, *[os.pardir] * 4))  # noqa: PTH100, PTH118
-_ERRORS = {kind.__name__: kind for kind in (*ALL_ERRORS, TimeoutError)}
+_ERRORS = {kind.__name__: kind for kind in (*ALL_ERRORS, Unconfirmed, TimeoutError)}
 _SOCKET = _socket.socket
 
 
