@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 SdkStore = S3Store | GCSStore | AzureStore
 
+COMPLETION_MS = 30 * 60_000
 _WEB = ("http://", "https://")
 _S3_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _GCS_KEYS = ("GOOGLE_SERVICE_ACCOUNT_KEY", "GOOGLE_BEARER_TOKEN")
@@ -366,8 +367,10 @@ def _client_options(settings: StoreSettings, env: Mapping[str, str], endpoint: s
         "timeout": timedelta(milliseconds=settings.timeout_ms),
         "connect_timeout": timedelta(milliseconds=settings.connect_timeout_ms),
     }
-    # Unlike "timeout", this lets S3 take minutes to complete an upload while it sends whitespace.
+    # S3 may take minutes to complete an upload while it sends whitespace, so the short limit applies
+    # only to silence.
     if settings.read_timeout_ms:
+        options["timeout"] = timedelta(milliseconds=max(settings.timeout_ms, COMPLETION_MS))
         options["read_timeout"] = timedelta(milliseconds=settings.read_timeout_ms)
     if settings.ca_file:
         options["root_certificate"] = read_pem(settings.ca_file, "ca_file", CERTIFICATE)

@@ -7,6 +7,8 @@ import threading
 from contextlib import asynccontextmanager
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from tests.unit.storage.answers_kit import Answer, serving
 
 from woodpecker.errors import OutcomeUnknown
@@ -79,3 +81,33 @@ async def test_on_a_slow_link_the_next_upload_gets_the_full_timeout(monkeypatch)
             await upload(store)
         delay_s = 0.5
         assert await upload(store) == 3000
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("is_retried", [True, False])
+async def test_only_silence_ends_the_completion_of_an_upload(is_retried):
+    completions, is_over = [], asyncio.Event()
+
+    async def answer(request):
+        await request.read()
+        response = web.StreamResponse(headers={"etag": '"e"'})
+        if is_completion := request.method == "POST" and "uploadId" in request.query:
+            completions.append(request)
+            if len(completions) == 1:
+                await is_over.wait()
+        await response.prepare(request)
+        for _ in range(30 if is_completion else 0):
+            await response.write(b" ")
+            await asyncio.sleep(0.05)
+        await response.write(RESULT)
+        return response
+
+    async with RawTestServer(answer) as server:
+        url = f"s3://bucket?endpoint=http://127.0.0.1:{server.port}&region=r&anonymous=true"
+        settings = parse_store_url(url, first_timeout_ms=400, timeout_ms=1_200)
+        store = cloud.CloudObjectStore(settings, SystemRuntime(), env={})
+        try:
+            assert await upload(store, is_retried=is_retried) == 3000
+        finally:
+            is_over.set()
+            await store.close()
