@@ -135,10 +135,13 @@ class ChannelReader:
         """
         return self._batches_in(await self._run_at(self.assembly.next_seq))
 
-    async def from_slices(self, admit: Callable[[int], bool]) -> Sequence[Entry]:
+    async def from_slices(
+        self, admit: Callable[[int], bool], until: Wanted | None
+    ) -> Sequence[Entry]:
         """Read the next block of the archive. Call ``take`` for each of its entries.
 
-        There are none if ``admit`` has refused the size of a large block.
+        There are none if ``admit`` has refused the size of a large block. Nothing is read ahead
+        beyond the block that reaches ``until``.
 
         Raises:
             Refused: GONE; OUT_OF_RANGE if the channel's start has passed the reader; MOVED.
@@ -146,7 +149,7 @@ class ChannelReader:
         """
         sequencer, position = self._serving.sequencer, self.assembly.next
         wanted = Wanted(seq=position.seq)
-        block = await self._serving.slices.try_block(self._vcid, wanted, admit=admit)
+        block = await self._serving.slices.try_block(self._vcid, wanted, admit=admit, until=until)
         if block is None or await self.skip_removed():
             return ()
         entries = block.entries

@@ -30,6 +30,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
+from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery, without_content
 from woodpecker.streaming.core.read.isolation import Visibility
@@ -597,7 +598,7 @@ class ServedConsumer:
 
     async def _send_block(self) -> None:
         """Send the next block of the archive, as credit comes in."""
-        for entry in await self._reader.from_slices(self._has_memory):
+        for entry in await self._reader.from_slices(self._has_memory, _last_before(self._stop)):
             while not self._has_credit and not self.is_ended:
                 await self._wait()
             if self.is_ended:
@@ -681,3 +682,13 @@ def _stop_of(stop: Stop, serving: Serving) -> Stop:
     if stop.form is EndForm.TAIL:
         return Stop(form=EndForm.POSITION, value=serving.sequencer.acked)
     return stop
+
+
+def _last_before(stop: Stop) -> Wanted | None:
+    """Return the search for the archived block in which a consumer ends."""
+    match stop.form:
+        case EndForm.POSITION:
+            return Wanted(seq=stop.value if stop.index else stop.value - 1)
+        case EndForm.TICK:
+            return Wanted(tick=stop.value - 1)
+    return None

@@ -24,12 +24,20 @@ class Rows(Struct, frozen=True):
     Attributes:
         wanted: what they were chosen for.
         before: the row that precedes them, if there is one.
+        until: the end of the reader that they were chosen for, if it has one.
+        until_bytes: how much of the slice that reader needs.
     """
 
     of: Slice
     wanted: Wanted
     before: BlockInfo | None
     blocks: Sequence[BlockInfo]
+    until: Wanted | None
+    until_bytes: int
+
+    def needed_bytes(self, until: Wanted) -> int:
+        """Return how much of the slice a reader with this end is known to need."""
+        return self.until_bytes if until == self.until else _bytes_to(until, self.of, self.blocks)
 
     def answer(self, wanted: Wanted) -> bool:
         """Return whether a search in these rows finds the same as one in the whole index."""
@@ -41,10 +49,23 @@ class Rows(Struct, frozen=True):
         return is_last or wanted.first_in(self.blocks) < len(self.blocks)
 
 
-def rows_for(wanted: Wanted, of: Slice, index: Sequence[BlockInfo]) -> Rows:
+def rows_for(
+    wanted: Wanted, of: Slice, index: Sequence[BlockInfo], until: Wanted | None = None
+) -> Rows:
     """Return all rows of a short index, or those from the first wanted one on."""
     at = wanted.first_in(index) if len(index) > ROWS else 0
-    return Rows(of, wanted, index[at - 1] if at else None, index[at : at + ROWS])
+    until_bytes = of.size_bytes if until is None else _bytes_to(until, of, index)
+    return Rows(
+        of, wanted, index[at - 1] if at else None, index[at : at + ROWS], until, until_bytes
+    )
+
+
+def _bytes_to(until: Wanted, of: Slice, blocks: Sequence[BlockInfo]) -> int:
+    """Return where the first block that reaches ``until`` ends, or else the last one."""
+    if not blocks:
+        return of.index_bytes
+    last = blocks[min(until.first_in(blocks), len(blocks) - 1)]
+    return of.index_bytes + last.at + last.size_bytes
 
 
 class IndexCache:

@@ -93,6 +93,7 @@ class _Stream:
     used_ms: float = 0.0
     is_busy: bool = False
     admit: Callable[[int], bool] | None = None
+    until: Wanted | None = None
     window: int = 0  # the number of requests to read ahead
     planned_window: int = 0  # what it was when ``ranges`` were chosen
     read_bytes: int = 0
@@ -111,6 +112,15 @@ class _Stream:
             first.offset <= wanted.offset <= self.block.end_offset
             or first.seq <= wanted.seq <= self.block.end_seq
         )
+
+    def end_in(self, slices: Sequence[Slice]) -> tuple[int, int]:
+        """Return the number of the slice, and the byte in it, at which reading ahead ends."""
+        if self.until is None or (number := self.until.first_in(slices)) == len(slices):
+            return len(slices), 0
+        if self.rows is None or self.rows.of != slices[number]:
+            # Only its index can tell how much more of it is needed.
+            return number, slices[number].index_bytes
+        return number, self.rows.needed_bytes(self.until)
 
     def stays_in_range(self, of: Slice, start: int, end: int) -> bool:
         """Return whether these bytes of a slice need no change to its ranges."""
@@ -204,19 +214,20 @@ class Slices:
 
     async def try_block(
         self, vcid: int, wanted: Wanted, *, waits: bool = True,
-        admit: Callable[[int], bool] | None = None,
+        admit: Callable[[int], bool] | None = None, until: Wanted | None = None,
     ) -> Block | None:  # fmt: skip
         """Do the same as ``block``, or return None if the caller cannot take the block now.
 
         Args:
             waits: whether to wait for the store. Otherwise the read is only started.
             admit: is asked with the size of a large block whether there is memory for it.
+            until: the first block that reaches this is the last one that the caller will read.
         """
         self._check_open()
         stream = self._stream_for(vcid, wanted, waits=waits)
         if stream is None:
             return None
-        stream.is_busy, stream.admit = True, admit
+        stream.is_busy, stream.admit, stream.until = True, admit, until
         try:
             return await self._search(stream, waits=waits)
         except _NotYet:
@@ -321,7 +332,7 @@ class Slices:
                 self._hold(stream, [needed, *(one for one in ahead if one != needed)])
                 data = await self._arrived(stream, needed, waits=waits)
         index = decode_index(data, of, where=self._store.where(of))
-        rows = rows_for(stream.wanted, of, index)
+        rows = rows_for(stream.wanted, of, index, stream.until)
         if len(rows.blocks) < len(index):
             self._indexes.put(of, bytes(data), self._limit_bytes // INDEX_SHARE)
         return rows
@@ -372,7 +383,8 @@ class Slices:
         spare_chunks = min(AHEAD_CHUNKS, share - 2 * widest)
         width = max(1, min(widest, stream.read_bytes // CHUNK_BYTES))
         ranges, needed = list[_Range](), 0
-        for one in self._ranges_from(slices, number, start, width):
+        limit = max(stream.end_in(slices), (number, end))
+        for one in self._ranges_from(slices, number, start, width, limit):
             if start < end:
                 needed, start = needed + 1, one[1] + one[2]
             else:
@@ -385,11 +397,13 @@ class Slices:
         return needed
 
     def _ranges_from(
-        self, slices: Sequence[Slice], number: int, start: int, width: int
+        self, slices: Sequence[Slice], number: int, start: int, width: int, limit: tuple[int, int]
     ) -> Iterator[_Range]:
-        """Yield ranges from this byte of a slice to the end of the archive. They may overlap."""
+        """Yield ranges from this byte of a slice up to the limit's slice and byte. They may overlap."""
         for at in range(number, len(slices)):
             while start < slices[at].size_bytes:
+                if (at, start) >= limit:
+                    return
                 yield (one := self._range_with(slices[at], start, width))
                 start = one[1] + one[2]
             start = 0
