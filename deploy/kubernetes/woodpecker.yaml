@@ -31,6 +31,15 @@ spec:
   selector:
     matchLabels: {app: woodpecker}
 ---
+# The Secret can override these variables, unlike those of the pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: woodpecker-defaults
+  labels: {app: woodpecker}
+data:
+  WOODPECKER_SECRET_FILE: /etc/woodpecker/secret/secret
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -129,11 +138,11 @@ spec:
             # so neither consumers nor the placement of replicas can take it into account.
             - name: WOODPECKER_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            - {name: WOODPECKER_SECRET_FILE, value: /etc/woodpecker/secret/secret}
             # A new pod joins only if the ready members accept it, and then waits for DNS caches.
             - {name: ROLLOUT_READY_MEMBERS, value: "woodpecker-bootstrap.$(POD_NAMESPACE).svc:7400"}
             - {name: ROLLOUT_SETTLE_MS, value: "30000"}
           envFrom:
+            - configMapRef: {name: woodpecker-defaults}
             - secretRef: {name: "woodpecker"}
           ports:
             - {name: channels, containerPort: 7300}

@@ -150,8 +150,8 @@ def pod_launch(stateful_set, number, secret, kafka_ports):
     env = dict(secret)
     for one in member["env"]:
         env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
-    # Without Kubernetes there is no Service to ask, and no volume with the secret.
-    del env["ROLLOUT_READY_MEMBERS"], env["WOODPECKER_SECRET_FILE"]
+    # Without Kubernetes there is no Service to ask.
+    del env["ROLLOUT_READY_MEMBERS"]
     args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
     domains = f"{stateful_set['spec']['serviceName']}.default.svc", env["OUTSIDE_DOMAIN"]
     schemes = {check.get("scheme", "HTTP").lower() for check in checks}

@@ -245,7 +245,10 @@ def test_kubernetes_needs_a_secret_that_is_not_published_and_uses_a_loaded_image
     kinds = deploy_files.kubernetes_objects()
     (member,) = kinds["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert "Secret" not in kinds
-    assert member["envFrom"] == [{"secretRef": {"name": "woodpecker"}}]
+    assert member["envFrom"] == [
+        {"configMapRef": {"name": "woodpecker-defaults"}},
+        {"secretRef": {"name": "woodpecker"}},
+    ]
     assert member["imagePullPolicy"] == "IfNotPresent"
     assert re.search(r":\d", member["image"])
 

@@ -63,7 +63,7 @@ def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tm
     assert (scaler["minReplicas"], scaler["maxReplicas"]) == (1, 5)
     assert scaler["scaleTargetRef"]["name"] == members["metadata"]["name"]
     assert not {"replicas", "volumeClaimTemplates"} & members["spec"].keys()
-    assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
+    assert sum(one.get("spec", {}).get("type") == "LoadBalancer" for one in objects) == 5
     (container,) = pod["containers"]
     assert [one["name"] for one in container["volumeMounts"]] == ["tmp", "secret"]
     assert "--expected-nodes=1" in container["args"]
@@ -211,9 +211,9 @@ def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
 @pytest.mark.slow
 def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp_path):
     objects, members, pod = rendered(EVERYTHING)
-    assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
+    assert sum(one.get("spec", {}).get("type") == "LoadBalancer" for one in objects) == 5
     (container,) = pod["containers"]
-    assert container["envFrom"] == [{"secretRef": {"name": "store"}}]
+    assert container["envFrom"][-1] == {"secretRef": {"name": "store"}}
     (volume,) = (one for one in pod["volumes"] if one["name"] == "tls")
     assert volume["secret"]["secretName"] == "certificate"
     (mount,) = (one for one in container["volumeMounts"] if one["name"] == volume["name"])
@@ -232,16 +232,44 @@ def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp
     check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
 
 
-@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13"])
-def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(commit, tmp_path):
+def released_chart(commit, directory):
     archive = subprocess.check_output(["git", "archive", commit, "."], cwd=CHART)
-    (old := tmp_path / "old").mkdir()
-    subprocess.run(["tar", "-x"], input=archive, cwd=old, check=True)
+    directory.mkdir()
+    subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
+    return directory
+
+
+def variables_of(chart, secret):
+    """Return a pod's variables. Later sources override earlier ones, and its own override all."""
+    objects = list(yaml.safe_load_all(helm("template", "events", chart=chart)))
+    maps = {one["metadata"]["name"]: one["data"] for one in objects if one["kind"] == "ConfigMap"}
+    (members,) = (one for one in objects if one["kind"] == "StatefulSet")
+    (container,), found = members["spec"]["template"]["spec"]["containers"], {}
+    for source in container["envFrom"]:
+        found |= secret if "secretRef" in source else maps[source["configMapRef"]["name"]]
+    return found | {one["name"]: one.get("value") for one in container["env"]}
+
+
+@pytest.mark.parametrize(
+    ("commit", "secret", "file"),
+    [
+        ("06ecce13", {"WOODPECKER_SECRET_FILE": "/injected"}, "/injected"),
+        ("c91a35ef", {"WOODPECKER_SECRET": "a"}, "/etc/woodpecker/secret/secret"),
+    ],
+)
+def test_a_pod_finds_its_secret_as_with_a_released_chart(commit, secret, file, tmp_path):
+    for chart in released_chart(commit, tmp_path / "old"), CHART:
+        assert variables_of(chart, secret)["WOODPECKER_SECRET_FILE"] == file
+
+
+@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13", "c91a35ef"])
+def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(commit, tmp_path):
+    old = released_chart(commit, tmp_path / "old")
     # With --reuse-values, the old defaults replace the new ones.
     shutil.copy(old / "values.yaml", new := shutil.copytree(CHART, tmp_path / "new"))
     before, reused, after = (
         {
-            (one["kind"], one["metadata"]["name"]): one["spec"]
+            (one["kind"], one["metadata"]["name"]): one.get("spec")
             for one in yaml.safe_load_all(helm("template", "events", "--set=image=a", chart=chart))
         }
         for chart in (old, new, CHART)
@@ -253,10 +281,11 @@ def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(c
     )
     assert before == {name: after[name] for name in before}
     assert set(now["args"]) == {*was["args"], "--host=0.0.0.0"}
-    assert all(was[key] == now[key] for key in ("envFrom", "resources", "securityContext"))
+    assert all(was[key] == now[key] for key in ("resources", "securityContext"))
+    assert was["envFrom"] == now["envFrom"][1:]
     # A pinned older image would refuse a setting that it does not know.
-    added = [one["name"] for one in now["env"] if one not in was["env"]]
-    assert [name for name in added if name.startswith("WOODPECKER_")] == ["WOODPECKER_SECRET_FILE"]
+    added = variables_of(CHART, {}).keys() - variables_of(old, {}).keys()
+    assert {name for name in added if name.startswith("WOODPECKER_")} <= {"WOODPECKER_SECRET_FILE"}
 
 
 def test_a_companys_policies_can_be_met():
@@ -274,7 +303,7 @@ def test_a_companys_policies_can_be_met():
     assert container["env"][-1] == {"name": "A"}
     for volumes in pod["volumes"], container["volumeMounts"]:
         assert {one["name"] for one in volumes} - {"journal"} == {"tmp", "a"}
-    assert "SECRET_FILE" not in str(container)
+    assert "SECRET_FILE" not in str(container) and len(container["envFrom"]) == 1
 
 
 def test_ipv6_applies_to_every_port_and_service():

@@ -34,7 +34,7 @@ autoscaling:
 # the default if another release uses it. `helm template` and Argo CD cannot check that.
 existingSecret: ""
 # Members read WOODPECKER_SECRET from a file, so that it can change while they run. Turn this off
-# if the Secret lacks that key.
+# if the Secret has neither that key nor WOODPECKER_SECRET_FILE.
 mountSecret: true
 
 bucket:

@@ -71,6 +71,17 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {app: {{ $name }}}
+{{- if $mountSecret }}
+---
+# The Secret can override these variables, unlike those of the pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-defaults
+  labels: {app: {{ $name }}}
+data:
+  WOODPECKER_SECRET_FILE: /etc/woodpecker/secret/secret
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -218,9 +229,6 @@ spec:
             {{- if $oauth.caConfigMap }}
             - {name: WOODPECKER_STREAMING_OAUTH_CA, value: /etc/woodpecker/oauth/ca.crt}
             {{- end }}
-            {{- if $mountSecret }}
-            - {name: WOODPECKER_SECRET_FILE, value: /etc/woodpecker/secret/secret}
-            {{- end }}
             {{- if (.Values.bucket).caConfigMap }}
             - {name: SSL_CERT_FILE, value: /etc/woodpecker/bucket/ca.crt}
             # The public authorities stay trusted.
@@ -233,6 +241,9 @@ spec:
             - {{ toJson . }}
             {{- end }}
           envFrom:
+            {{- if $mountSecret }}
+            - configMapRef: {name: {{ $name }}-defaults}
+            {{- end }}
             - secretRef: {name: {{ quote $secret }}}
           ports:
             - {name: channels, containerPort: 7300}
