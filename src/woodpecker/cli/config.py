@@ -8,10 +8,9 @@ from urllib.parse import urlsplit, urlunsplit
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import print_json, print_table
+from woodpecker.cli.common.output import print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.config import Value
-from woodpecker.errors import InvalidRequest
 
 
 def add_to(app: typer.Typer) -> None:
@@ -29,11 +28,10 @@ def _group() -> None:
 def explain(ctx: typer.Context) -> None:
     """Print each setting with its value, source, unit, default and range."""
     session: Session = ctx.obj
-    # Commands that do not use these settings have always run with any value.
     for setting, chosen in session.config:
         if setting.bounds == "on, off" and chosen.value not in ("on", "off"):
             text = f"{chosen.source}: {setting.name}={chosen.value!r}: must be on or off"
-            raise InvalidRequest(text)
+            warn(f"{text}, or a server will not start")
     rows = [
         {
             "name": setting.name,

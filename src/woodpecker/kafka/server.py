@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -37,6 +38,8 @@ OFFSETS_IDLE_MS = 10_000
 # Just after a member has left, such a wait is likely, and is ended sooner [C422]. librdkafka looks
 # at most once a second, so closing the connection even earlier would waste the only chance.
 DEPARTURE_MS, DEPARTURE_IDLE_MS, DEPARTURE_CHECK_MS = 15_000, 1_500, 500
+
+_log = logging.getLogger("woodpecker.kafka")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,17 +119,12 @@ class KafkaServer:
         """
         bound = []
         for listener in listeners:
-            make = Acceptor(functools.partial(self._accept, listener.name), self._accepting)
-            # Like the other ports, "::" takes IPv4 too. That needs a second socket on the same port.
             owns_port = listener.port and [one.port for one in listeners].count(listener.port) == 1
-            host = None if listener.host == "::" and owns_port else listener.host
             try:
-                server = await asyncio.get_running_loop().create_server(
-                    make, host, listener.port, start_serving=False, backlog=BACKLOG
-                )
-                self._servers.append(server)
-                make.server = server
-                _claim(server)
+                if listener.host == "::" and owns_port:
+                    server = await self._bind_both_families(listener)
+                else:
+                    server = await self._bind(listener, listener.host)
             except OSError as error:
                 raise Unavailable(
                     f"cannot listen for Kafka on {listener.host}:{listener.port}: {error.strerror}; "
@@ -134,6 +132,28 @@ class KafkaServer:
                 ) from error
             bound.append(replace(listener, port=server.sockets[0].getsockname()[1]))
         return bound
+
+    async def _bind_both_families(self, listener: Listener) -> asyncio.Server:
+        """Like the other ports, "::" takes IPv4 too, unless another program has that port."""
+        try:
+            return await self._bind(listener, None)
+        except OSError as error:
+            server = await self._bind(listener, listener.host)
+            _log.warning("Kafka's port %d serves only IPv6: %s", listener.port, error.strerror)
+            return server
+
+    async def _bind(self, listener: Listener, host: str | None) -> asyncio.Server:
+        make = Acceptor(functools.partial(self._accept, listener.name), self._accepting)
+        server = make.server = await asyncio.get_running_loop().create_server(
+            make, host, listener.port, start_serving=False, backlog=BACKLOG
+        )
+        try:
+            _claim(server)
+        except OSError:
+            server.close()
+            raise
+        self._servers.append(server)
+        return server
 
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""

@@ -85,6 +85,19 @@ async def replay(
         raise
 
 
+async def is_unused(disk: Disk, runtime: Runtime) -> bool:
+    """Return whether the journal is undamaged and mentions no log. Raises: as ``replay``."""
+    if (state := await _load(disk)) is None:
+        return not await disk.files()
+    reading = _Reading(disk, runtime, state)
+    try:
+        await reading.run(list(await disk.files()))
+        return reading.has_found_nothing()
+    finally:
+        for file in reading.files.values():
+            await file.close()
+
+
 async def store_identity(disk: Disk, state: DiskState) -> None:
     """Make the state durable. Raises: OSError."""
     await disk.store(IDENTITY, records.encode_disk(state))
@@ -118,6 +131,11 @@ class _Reading:
         finally:
             for window in windows:
                 await window.close()
+
+    def has_found_nothing(self) -> bool:
+        """Return whether no record, not even a damaged one, can concern a log."""
+        copies, _ = self._rebuild.finish(self._runtime.monotonic_ms())
+        return not self._scars and not copies.logs
 
     async def _drop_blank(self, windows: list[_Window]) -> None:
         """Delete trailing blank files, which were created in advance and never used."""

@@ -48,7 +48,7 @@ async def wrong_image(release):
 
 # Each has what the pod must say. Without an image there is no log, so its state says it.
 MISTAKES = {
-    "store": (wrong_store, "there is no store at|belongs to store"),
+    "store": (wrong_store, "there is no store at|belongs to store|has another store"),
     "secret": (wrong_secret, "does not join.*secret"),
     "certificate": (wrong_certificate, "does not join.*certificate"),
     "image": (wrong_image, "ErrImagePull|ImagePullBackOff"),

@@ -1,4 +1,4 @@
-"""A member or a journal refuses the ``--dir`` of another store, and creates nothing [C471]."""
+"""A member or a journal refuses the used ``--dir`` of another store, and creates nothing [C471]."""
 
 from __future__ import annotations
 
@@ -18,10 +18,15 @@ async def test_a_directory_serves_only_its_own_store(tmp_path, kind):
     def node(store):
         return kind("n1", tmp_path, store=str(tmp_path / store))
 
-    async def serve():
-        running = node("right")
+    async def serve(store="right", *, writes=False):
+        running = node(store)
         try:
             await running.start()
+            if writes:
+                async with wp.connect(tmp_path / store) as client:
+                    log = await client.create_log("a", mode="quorum", replicas=1)
+                    async with log.open_writer() as writer:
+                        await writer.append(b"x")
         finally:
             await running.stop()
 
@@ -31,7 +36,9 @@ async def test_a_directory_serves_only_its_own_store(tmp_path, kind):
         assert ended.returncode == 3, ended.stderr
         return ended.stderr
 
-    await serve()
+    # While the journal is empty, it may move.
+    await serve("former")
+    await serve(writes=True)
     # Earlier versions did not write this file.
     (node("right").disk / "store-id").unlink()
     assert "there is no store at" in await refusal("mistyped")

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import socket
 from contextlib import suppress
 
 import pytest
@@ -32,6 +33,8 @@ class Cluster:
     async def start(self, name, *flags, kafka=False, workers=1):
         member = Serving(self.directory, name, *self.store, "up", "--name", name, *flags)
         member.kafka = f"127.0.0.1:{free_port(count=2)}" if kafka else "off"
+        if isinstance(kafka, str):
+            member.kafka = kafka
         member.argv = [
             "env", f"PYTHONPATH={self.env['PYTHONPATH']}",
             "WOODPECKER_LOGSTORE_JOURNAL_FILE_BYTES=16777216", *member.argv,
@@ -137,3 +140,29 @@ async def test_kafkas_tools_add_an_acl_before_its_issuer_is_configured(cluster, 
     assert "@later/staff" in json.dumps(await cluster.run("acl", "list"))
     if cluster.is_current:
         assert "rules for Group:@later/staff match nobody" in member.log
+
+
+@today_and("06ecce13")
+async def test_a_member_takes_its_empty_journal_to_a_new_store(cluster, tmp_path):
+    flags = "--dir", str(tmp_path / "journal"), "--journal-port", str(free_port())
+    for store in ("first", "second"):
+        cluster.store = "--store", str(tmp_path / store)
+        member = await cluster.start("m1", *flags)
+        await cluster.run("channel", "create", "orders")
+        assert await member.end(signal.SIGTERM) == 0
+    assert ("The journal is empty" in member.log) == cluster.is_current
+
+
+@today_and("06ecce13")
+async def test_kafka_listens_on_ipv6_while_another_program_has_the_port_for_ipv4(cluster):
+    with socket.create_server(("127.0.0.1", port := free_port())):
+        member = await cluster.start("m1", kafka=f"[::]:{port}")
+        assert await member.end(signal.SIGTERM) == 0
+
+
+@today_and("c91a35ef")
+async def test_kafkas_ipv6_wildcard_serves_ipv4(cluster):
+    await cluster.start("m1", kafka=f"[::]:{(port := free_port())}")
+    await cluster.run("channel", "create", "orders")
+    async with AIOKafkaProducer(bootstrap_servers=f"127.0.0.1:{port}") as producer:
+        assert (await producer.send_and_wait("orders", b"x")).offset == 0

@@ -10,9 +10,10 @@ from functools import partial
 import pytest
 from tests.integration.cluster_kit import START_TIMEOUT_S, command
 from tests.integration.released_kit import released_env
-from tests.processes import COMMAND, clean_env, running
+from tests.processes import COMMAND, clean_env, running, running_async
 
 from woodpecker.host.ports import free_port
+from woodpecker.testing.servers.fault_proxy import Fault, FaultProxy, FaultRule
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +42,20 @@ from woodpecker.testing.kafka import KafkaBroker
 with KafkaBroker() as broker:
     broker.create_topic("t", config={"vendor.tiering": "true"})
     print(broker.records("t"))
+"""
+DELETION_IN_AN_OUTAGE = """
+import sys
+import woodpecker as wp
+
+with wp.blocking.connect(sys.argv[1], background=False) as client:
+    objects = client.create_log("a").objects
+    objects.put("doomed", b"x")
+    print(flush=True)
+    input()
+    try:
+        objects.delete("doomed")
+    except getattr(wp, sys.argv[2]):
+        print("caught")
 """
 
 
@@ -127,3 +142,39 @@ def test_tests_without_a_broker_run_although_its_port_is_wrong(env, tmp_path):
     (tmp_path / "test_a.py").write_text("def test_a(): ...")
     env = env | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     assert "1 passed" in python(env, "-m", "pytest", "-p", "woodpecker.testing.kafka_plugin")
+
+
+@as_on("06ecce13")
+def test_the_settings_are_explained_although_a_switch_is_invalid(env):
+    env = env | {"WOODPECKER_STREAMING_PUT_BUDGET": "disabled"}
+    assert "disabled" in python(env, "-m", "woodpecker", "config", "explain")
+
+
+@pytest.mark.parametrize(
+    ("env", "error"),
+    [
+        ("06ecce13", "Unavailable"),
+        ("today", "Unavailable"),
+        ("c91a35ef", "OutcomeUnknown"),
+        ("today", "OutcomeUnknown"),
+    ],
+    indirect=["env"],
+)
+async def test_a_handler_catches_a_deletion_that_the_bucket_refuses(env, error, seaweed, tmp_path):
+    await (proxy := FaultProxy(seaweed.endpoint)).start()
+    url = f"s3://bucket/{tmp_path.name}?endpoint={proxy.endpoint}&region=us-east-1"
+    env = env | {"AWS_ACCESS_KEY_ID": "admin", "AWS_SECRET_ACCESS_KEY": "secretsecret"}
+    argv = sys.executable, "-c", DELETION_IN_AN_OUTAGE, url, error
+    try:
+        async with running_async(
+            argv, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        ) as program:
+            await program.stdout.readline()
+            proxy.add(
+                FaultRule(
+                    fault=Fault.REFUSE_503, methods=("POST", "DELETE"), error=(500, "InternalError")
+                )
+            )
+            assert (await program.communicate(b"\n"))[0] == b"caught\n"
+    finally:
+        await proxy.stop()

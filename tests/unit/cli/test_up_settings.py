@@ -205,8 +205,10 @@ def test_what_was_not_chosen_suits_the_store_and_what_was() -> None:
     assert alone_with({"tail_bytes": 7}, DEFAULTS).tail_bytes == 7
 
 
-def test_explain_refuses_a_switch_as_the_server_does(
+def test_explain_warns_of_a_switch_that_a_server_refuses(
     cli: Cli, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("WOODPECKER_STREAMING_PUT_BUDGET", "maybe")
-    assert "put_budget='maybe': must be on or off" in cli.fails(3, "config", "explain")
+    done = cli("config", "explain")
+    assert done.exit_code == 0 and "maybe" in done.stdout
+    assert "put_budget='maybe': must be on or off" in done.stderr

@@ -35,3 +35,15 @@ async def test_the_ipv6_wildcard_takes_ipv4_unless_another_listener_has_its_port
             assert client.connect_ex(("127.0.0.1", port)) == 0
     finally:
         await server.close()
+
+
+async def test_the_ipv6_wildcard_leaves_ipv4_to_a_program_that_has_it(caplog):
+    server, listeners = KafkaServer(SystemRuntime()), [Listener(host="::", port=free_port())]
+    try:
+        with socket.create_server(("127.0.0.1", listeners[0].port)):
+            assert await server.listen(listeners) == listeners
+        assert "serves only IPv6" in caplog.text
+        with pytest.raises(Unavailable, match="in use"):
+            await server.listen(listeners)
+    finally:
+        await server.close()

@@ -189,7 +189,9 @@ class LogStoreRole:
         settings, parts = self._settings, process.parts
         disk = DirectoryDisk(settings.directory)
         parts.push_async_callback(disk.close)
-        await process.patiently(lambda: check_owner(settings.directory, settings.store))
+        await process.patiently(
+            lambda: check_owner(settings.directory, settings.store, process.runtime, disk)
+        )
         env = (await process.store()).environment
         session = self._new_session(env, process)
         boot = await disk_boot(disk)

@@ -152,7 +152,7 @@ class JoiningRole:
                 f"--dir {settings.directory} belongs to {remembered}, not to {settings.name}: leave --name out"
             )
         if (directory := settings.directory) is not None:
-            await process.patiently(lambda: check_owner(directory, serving.store))
+            await process.patiently(lambda: check_owner(directory, serving.store, process.runtime))
         await process.patiently(lambda: self._rollout.until_accepted(process))
         store = await process.store()
         keyring = await keyring_of(process, serving.access)
