@@ -49,7 +49,7 @@ class GrpcPlace:
         self._access = access
 
     async def serve(self, services, address="127.0.0.1:0"):
-        server = GrpcServer(address or "127.0.0.1:0", SystemRuntime(), self._access)
+        server = await GrpcServer.open(address or "127.0.0.1:0", SystemRuntime(), self._access)
         await server.start(services, self.direct_port)
         return server
 

@@ -21,6 +21,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
+    from woodpecker.observability.levels import Level
     from woodpecker.streaming.transport.grpc_client import GrpcDialer
 
 HOW_TO_GET_GRPC = (
@@ -94,6 +95,7 @@ def make_dialer(
     keyring: Keyring | None = None,
     *,
     tokens: Callable[[], str] | None = None,
+    level: Level | None = None,
 ) -> GrpcDialer:
     """Create a gRPC dialer. A process of the service passes its ``keyring``.
 
@@ -106,4 +108,4 @@ def make_dialer(
         from woodpecker.streaming.transport.grpc_client import GrpcDialer
     except ImportError as error:
         raise InvalidRequest(HOW_TO_GET_GRPC) from error
-    return GrpcDialer(runtime, access, keyring=keyring, tokens=tokens)
+    return GrpcDialer(runtime, access, keyring=keyring, tokens=tokens, level=level)

@@ -184,6 +184,12 @@ class Gauge(Name):
     IN_FLIGHT_BLOCKS = "in_flight_blocks", "blocks", ("kind",), "blocks sent, not yet durable"
     OPEN_WRITERS = "open_writers", "writers", (), "writers open in this process"
     OPEN_READERS = "open_readers", "readers", (), "readers open in this process"
+    GRPC_CONNECTIONS = (
+        "grpc_connections",
+        "connections",
+        (),
+        "gRPC connections to other members that this process keeps",
+    )
     STREAM_RATE_STATE = (
         "stream_rate_state",
         "0 to 2",

@@ -45,7 +45,7 @@ async def test_the_first_call_after_a_restart_goes_to_the_new_address():
         async def prove():
             return Proven(process=host, token="")
 
-        server = GrpcServer(f"{host}:{port}", runtime)
+        server = await GrpcServer.open(f"{host}:{port}", runtime)
         stack.push_async_callback(server.close)
         await server.start(Services(prove=prove))
         return server
@@ -81,10 +81,10 @@ async def test_the_addresses_of_former_servers_are_forgotten():
         dialer = GrpcDialer(runtime)
         stack.push_async_callback(dialer.close)
         for address in [f"{OLD}:{free_port()}" for _ in range(3)]:
-            server = GrpcServer(address, runtime)
+            server = await GrpcServer.open(address, runtime)
             stack.push_async_callback(server.close)
             await server.start(Services(prove=prove))
             await dialer.endpoint(address).call(Prove())
             assert (list(dialer._channels), list(dialer._users)) == ([address], [])
             await server.close()
-            await dialer.state_change(dialer.channel(address), ChannelConnectivity.READY)
+            await dialer.state_change(dialer._channels[address], ChannelConnectivity.READY)

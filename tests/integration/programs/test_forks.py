@@ -177,7 +177,7 @@ SERVING = """
     from woodpecker.streaming.transport.services import Services
 
     async def serve():
-        server = _make_server("127.0.0.1:0", SystemRuntime(), None)
+        server = await _make_server("127.0.0.1:0", SystemRuntime(), None)
         await server.start(Services())
         await server.close()
 

@@ -19,6 +19,8 @@ from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.brokers import withdraw
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.observability.levels import Level, Levels
+from woodpecker.observability.names import Gauge
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import warn_if_unlisted
@@ -110,6 +112,7 @@ class StreamingRole:
         self._ready: Ready | None = None
         self._metadata: MetadataStore | None = None
         self._far: NearbyDialer | None = None
+        self._connections: Level | None = None
         self._meters: Meters | None = None
         self._troubles: Troubles | None = None
         self.member: Member | None = None
@@ -122,7 +125,9 @@ class StreamingRole:
         settings, parts, runtime = self._settings, process.parts, process.runtime
         parts.push_async_callback(process.close_workers)
         network = self._network = MemoryNetwork(runtime)
-        listening = _make_server(settings.listen, runtime, settings.access, _window_of(settings))
+        listening = await _make_server(
+            settings.listen, runtime, settings.access, _window_of(settings)
+        )
         parts.push_async_callback(listening.close)
         store = await process.store()
         address = self._address = settings.advertise or listening.address
@@ -131,6 +136,7 @@ class StreamingRole:
             warn_if_unlisted(settings.access, address)
         keyring = self._keyring = await keyring_of(process, settings.access)
         self._metadata = store.environment.catalog.store
+        self._connections = Levels(process.observer).of(Gauge.GRPC_CONNECTIONS)
         dialer = self._far = self._dialer(address)
         parts.push_async_callback(dialer.close)
         if settings.stream is None:
@@ -312,7 +318,9 @@ class StreamingRole:
 
     def _dialer(self, name: str) -> NearbyDialer:
         assert self._network is not None
-        far = make_dialer(self._network.runtime, self._settings.access, self._keyring)
+        far = make_dialer(
+            self._network.runtime, self._settings.access, self._keyring, level=self._connections
+        )
         return NearbyDialer(self._network.dialer(name), far, (self._address,))
 
     async def _watch(self, node: StreamingNode, process: process.Process[Any]) -> None:
@@ -442,7 +450,7 @@ def _window_of(settings: ProcessSettings) -> int | None:
     return window_within(memory_of(stream) // settings.workers)
 
 
-def _make_server(
+async def _make_server(
     address: str, runtime: Runtime, access: Access, window_bytes: int | None = None
 ) -> GrpcServer:
     try:
@@ -450,7 +458,7 @@ def _make_server(
         from woodpecker.streaming.transport.grpc_server import GrpcServer
     except ImportError as error:
         raise InvalidRequest(HOW_TO_GET_GRPC) from error
-    return GrpcServer(address, runtime, access, GrpcSettings(window_bytes=window_bytes))
+    return await GrpcServer.open(address, runtime, access, GrpcSettings(window_bytes=window_bytes))
 
 
 def _role(roles: Roles) -> str:

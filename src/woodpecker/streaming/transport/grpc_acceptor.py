@@ -2,8 +2,8 @@
 
 grpc.aio asks its core for one call at a time, which takes up to four iterations, and it handles only
 one event per iteration on average. On a busy server, calls then expire in the backlog, and their
-retries keep it full. gRPC has no option for either, so this module uses its private methods, in
-those versions whose methods are known.
+retries keep it full. gRPC has no option for either, so this module uses its private methods. Any
+version may change those, so ``grpc_trial.py`` imports and tries it before a server relies on it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import socket
-import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -25,16 +24,12 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.transport.grpc_settings import Options
 
 AT_ONCE, WAKEUP_BYTES = 32, 4096
-NEWEST_KNOWN = (1, 85)
 
 _cygrpc: Any = import_module("grpc._cython.cygrpc")
 
 
 def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
     """Do the same as ``grpc.aio.server``. The server must get only generic handlers."""
-    version = tuple(map(int, grpc.__version__.split(".")[:2]))
-    if version > NEWEST_KNOWN or sys.platform == "win32":
-        return grpc.aio.server(options=options)
     loop = _cygrpc.get_working_loop()
     core = _Core(loop, None, (), (), options, None)
     core.runtime = runtime
@@ -46,24 +41,35 @@ def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
         gc.unfreeze()
         pollers = _pollers()
         gc.freeze()
-    for one in pollers:
-        _drain_wakeups(one, loop)
+    core.drained_pollers = sum(_drain_wakeups(one, loop) for one in pollers)
     return server
+
+
+def is_in_effect(server: grpc.aio.Server) -> bool:
+    """Return whether gRPC has used this module's methods, in a server that has answered a call."""
+    core: _Core = vars(server)["_server"]
+    return core.has_requested and core.drained_pollers > 0
+
+
+def abort(server: grpc.aio.Server) -> None:
+    """End the main loop of a server that does not stop, which would keep its process alive."""
+    if (calls := getattr(vars(server)["_server"], "_calls", None)) is not None:
+        calls.abort()
 
 
 def _pollers() -> list[Any]:
     return [one for one in gc.get_objects() if type(one) is _cygrpc.PollerCompletionQueue]
 
 
-def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> None:
-    """Keep the socket empty through which gRPC's thread wakes the loop.
+def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> bool:
+    """Keep the socket empty through which gRPC's thread wakes the loop, or return False.
 
     The thread writes a byte for each event, but gRPC reads only one in each iteration. About 280 fill
     the socket, and all calls and streams of the process then stand still for 200 iterations.
     """
     ends = [one for one in gc.get_referents(poller) if isinstance(one, socket.socket)]
     if not ends or any(one.fileno() < 0 for one in ends):
-        return
+        return False
     reader, writer = sorted(ends, key=lambda one: one.getblocking())
 
     def handle() -> None:
@@ -74,7 +80,12 @@ def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> None:
             writer.send(b"1", socket.MSG_DONTWAIT)
             poller._handle_events(loop)  # noqa: SLF001  gRPC has no public handler
 
+    # All of gRPC depends on this reader, so a handler that fails must never replace it.
+    with suppress(BlockingIOError):
+        writer.send(b"1", socket.MSG_DONTWAIT)
+    handle()
     loop.add_reader(reader, handle)
+    return True
 
 
 class _Prompt(asyncio.Future[Any]):
@@ -115,6 +126,11 @@ class _Calls:
         self._is_closed, self._wanted = True, None
         self._arrived.clear()
 
+    def abort(self) -> None:
+        if self._wanted is not None and not self._wanted.done():
+            self._wanted.set_exception(TimeoutError("the server does not stop"))
+        self.close()
+
     async def _accept(self) -> None:
         if self._is_closed:
             return
@@ -139,6 +155,8 @@ class _Calls:
 
 class _Core(_cygrpc.AioServer):  # type: ignore[misc]  # gRPC's extension has no types
     runtime: Runtime
+    drained_pollers = 0
+    has_requested = False
 
     async def _server_main_loop(self, started: asyncio.Future[bool]) -> None:
         self._calls = _Calls(super()._request_call, self.runtime)
@@ -150,7 +168,8 @@ class _Core(_cygrpc.AioServer):  # type: ignore[misc]  # gRPC's extension has no
 
     # Older versions call the first of these, and newer ones the second.
     def _request_call(self) -> _Prompt:
+        self.has_requested = True
         return self._calls.next()
 
     def _make_request_call_future(self, method_bytes: bytes | None = None) -> _Prompt:
-        return self._calls.next()
+        return self._request_call()

@@ -15,6 +15,7 @@ import grpc.aio
 from google.protobuf.message import DecodeError
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.observability.levels import Level
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
@@ -54,6 +55,8 @@ LEAST_FRAME_BYTES = {
     STREAMS[StreamKind.PRODUCE].path: grpc_route.PRODUCE_FRAME_BYTES,
 }
 
+MOST_UNUSED_CHANNELS = 256
+
 Reply = TypeVar("Reply")
 
 _log = logging.getLogger("woodpecker.access")
@@ -65,6 +68,7 @@ class GrpcDialer:
     Args:
         keyring: the keys of a member's process, or None in a client.
         tokens: a client's function that returns its OAuth token.
+        level: the metric that counts its channels.
     Raises: InvalidRequest: a TLS file or ``access.key`` is invalid.
     """
 
@@ -75,6 +79,7 @@ class GrpcDialer:
         settings: GrpcSettings = DEFAULTS,
         keyring: Keyring | None = None,
         tokens: Callable[[], str] | None = None,
+        level: Level | None = None,
     ) -> None:
         use_threads_of("grpc")
         access = access or Access()
@@ -88,11 +93,12 @@ class GrpcDialer:
         issuer = None if keyring else TokenFunction(tokens) if tokens else issuer_of(access)
         self.tokens = None if issuer is None else TokenKeeper(issuer, runtime, self._renew_streams)
         self._renewing: dict[str, asyncio.Task[None]] = {}  # by address
-        self._channels: dict[str, grpc.aio.Channel] = {}
-        self._former: list[
-            grpc.aio.Channel
-        ] = []  # opened with certificates that have since changed
-        self._users: Counter[str] = Counter()  # the calls and streams in progress, by address
+        self._channels: dict[str, grpc.aio.Channel] = {}  # least recently used first
+        self._former: list[grpc.aio.Channel] = []  # their certificates have since changed
+        self._users: Counter[grpc.aio.Channel] = Counter()  # the calls and streams in progress
+        self._level = level
+        if level is not None:
+            level.add(self._count_channels)
         self._tasks = TaskSet(runtime)
         self._watches = TaskSet(runtime)
         self._streams: dict[int, GrpcStream] = {}
@@ -103,6 +109,8 @@ class GrpcDialer:
         return GrpcEndpoint(self, address)
 
     async def close(self) -> None:
+        if self._level is not None and not self.is_closed:
+            self._level.remove(self._count_channels)
         self.is_closed = True
         for stream in list(self._streams.values()):
             stream.cut()
@@ -118,43 +126,54 @@ class GrpcDialer:
 
     # --- for endpoints and streams ---
 
-    def acquire(self, address: str) -> None:
-        """Note that a call or stream begins. Call ``release`` when it has ended.
+    def acquire(self, address: str) -> grpc.aio.Channel:
+        """Return the channel for a call or stream. Call ``release`` when it has ended.
 
         gRPC resolves a name when it loses a connection, and tries that address at the next call,
         however much later. A pod has a new address by then, and the old one drops packets. So a
         channel that is neither connected nor in use is replaced. Whenever a channel is added, all
         such channels are closed, because many addresses are never called again.
+
+        Raises: Refused(UNAVAILABLE): the dialer is closed.
         """
-        for known in [address] if address in self._channels else list(self._channels):
-            if not self._users[known] and not self.is_closed:
-                self._close_if_idle(known)
-        self._users[address] += 1
-
-    def release(self, address: str) -> None:
-        """See ``acquire``."""
-        self._users[address] -= 1
-        if not self._users[address]:
-            del self._users[address]
-
-    def _close_if_idle(self, address: str) -> None:
-        if self._channels[address].get_state() is grpc.ChannelConnectivity.IDLE:
-            self._tasks.spawn(self._channels.pop(address).close(), "close an idle channel")
-
-    def channel(self, address: str) -> grpc.aio.Channel:
-        """Return the channel to ``address``. Raises: Refused(UNAVAILABLE): the dialer is closed."""
         if self.is_closed:
             text = f"{address}: this client is closed; nothing was sent"
             raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
         if self._credentials is not None:
             self._look_at_files()
-        if address not in self._channels:
-            self._channels[address] = keep_after_fork(
-                grpc.aio.insecure_channel(address, options=self._options)
-                if self._credentials is None
-                else grpc.aio.secure_channel(address, self._credentials, options=self._options)
-            )
-        return self._channels[address]
+        self._close_unused([address] if address in self._channels else list(self._channels))
+        channel = self._channels.pop(address, None) or keep_after_fork(
+            grpc.aio.insecure_channel(address, options=self._options)
+            if self._credentials is None
+            else grpc.aio.secure_channel(address, self._credentials, options=self._options)
+        )
+        self._channels[address] = channel
+        self._users[channel] += 1
+        if self._level is not None:
+            self._level.report(self._count_channels)
+        return channel
+
+    def release(self, channel: grpc.aio.Channel) -> None:
+        """See ``acquire``."""
+        self._users[channel] -= 1
+        if not self._users[channel]:
+            del self._users[channel]
+
+    def _close_unused(self, addresses: list[str]) -> None:
+        """Close the unused channels that are outdated, or are among these and idle or too many."""
+        closing = [one for one in self._former if not self._users[one]]
+        self._former = [one for one in self._former if self._users[one]]
+        unused = [one for one in addresses if not self._users[self._channels[one]]]
+        for rank, address in enumerate(reversed(unused), 1):
+            # A channel whose server is gone keeps reconnecting instead of becoming idle.
+            is_idle = self._channels[address].get_state() is grpc.ChannelConnectivity.IDLE
+            if is_idle or rank >= MOST_UNUSED_CHANNELS:
+                closing.append(self._channels.pop(address))
+        for channel in closing:
+            self._tasks.spawn(channel.close(), "close an unused channel")
+
+    def _count_channels(self) -> int:
+        return len(self._channels) + len(self._former)
 
     async def token_for(self, address: str) -> str:
         """Return the OAuth token for a call, or "" if this client has none. Raises: Refused."""
@@ -276,20 +295,26 @@ class GrpcEndpoint:
         return self._open(StreamKind.STATUS)
 
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
-        self._dialer.acquire(self.address)
+        channel = self._dialer.acquire(self.address)
         try:
-            return await self._call(request, timeout_ms, may_renew=True)
+            return await self._call(channel, request, timeout_ms, may_renew=True)
         finally:
-            self._dialer.release(self.address)
+            self._dialer.release(channel)
 
-    async def _call(self, request: Request[Reply], timeout_ms: int, *, may_renew: bool) -> Reply:
+    async def _call(
+        self,
+        channel: grpc.aio.Channel,
+        request: Request[Reply],
+        timeout_ms: int,
+        *,
+        may_renew: bool,
+    ) -> Reply:
         method = UNARY[type(request)]
         what = f"{type(request).__name__} to {self.address}"
         try:
             message = method.encode_request(request)
         except ValueError as error:  # for example, a number that does not fit in its field
             raise invalid(f"{what} cannot be sent: {error}") from None
-        channel = self._dialer.channel(self.address)
         start_ms = self._dialer.runtime.monotonic_ms()
         unary: Any = channel.unary_unary(
             method.path,
@@ -312,8 +337,12 @@ class GrpcEndpoint:
             if tokens is not None and error.code() is grpc.StatusCode.UNAUTHENTICATED:
                 # The token may have expired on its way, or its key may have been withdrawn.
                 tokens.discard(token)
-                if may_renew and await self._token(timeout_ms) != token:
-                    return await self._call(request, timeout_ms, may_renew=False)
+                if (
+                    may_renew
+                    and await self._token(timeout_ms) != token
+                    and not self._dialer.is_closed
+                ):
+                    return await self._call(channel, request, timeout_ms, may_renew=False)
             elif identity.is_to_try_again(self.address, error):
                 return await self.call(request, timeout_ms=timeout_ms)
             raise Refused(refusal_of(error, what)) from error
@@ -415,11 +444,9 @@ class GrpcStream:
             self._out.cut()
 
     def _begin(self, dialer: GrpcDialer, method: StreamMethod) -> None:
-        dialer.acquire(self.address)
         try:
-            channel = dialer.channel(self.address)
+            channel = dialer.acquire(self.address)
         except Refused:
-            dialer.release(self.address)
             self.cut()
             return
         open_stream: Any = channel.stream_stream(method.path)
@@ -430,7 +457,7 @@ class GrpcStream:
             self._call, dialer.settings, is_client=True, least_frame_bytes=least_bytes
         )
         self._call.add_done_callback(lambda _: route.cut())
-        self._call.add_done_callback(lambda _: dialer.release(self.address))
+        self._call.add_done_callback(lambda _: dialer.release(channel))
         dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
 
     async def send(self, frame: Any) -> None:

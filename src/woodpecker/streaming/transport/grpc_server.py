@@ -28,7 +28,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import CONNECTION, FrameMemory
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
-from woodpecker.streaming.transport.grpc_acceptor import make_server
 from woodpecker.streaming.transport.grpc_access import (
     FOR,
     HEADER,
@@ -50,6 +49,7 @@ from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_sessions import TokenSessions
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
+from woodpecker.streaming.transport.grpc_trial import MakeServer, choose_server, plain_server
 from woodpecker.streaming.transport.services import Services, StreamKind, ended, failed
 
 # gRPC reports a cancelled call first as closed by its client, and a moment later as cancelled.
@@ -73,6 +73,7 @@ class GrpcServer:
         runtime: Runtime,
         access: Access | None = None,
         settings: GrpcSettings = DEFAULTS,
+        make_server: MakeServer = plain_server,
     ) -> None:
         use_threads_of("grpc")
         access = access or Access()
@@ -93,6 +94,17 @@ class GrpcServer:
         self._direct = DirectPort(runtime, access, settings)
         self._server = keep_after_fork(make_server(settings.server_options(), runtime))
         self.address = f"{address.rpartition(':')[0]}:{self._bind(address, access)}"
+
+    @classmethod
+    async def open(
+        cls,
+        address: str,
+        runtime: Runtime,
+        access: Access | None = None,
+        settings: GrpcSettings = DEFAULTS,
+    ) -> GrpcServer:
+        """Return a server that accepts many calls at once, if the installed gRPC allows that."""
+        return cls(address, runtime, access, settings, await choose_server(runtime))
 
     def _bind(self, address: str, access: Access) -> int:
         credentials = server_credentials(access)

@@ -40,7 +40,7 @@ async def send_as_much(stream):
 @asynccontextmanager
 async def opened(access=None, port=0, work=send_as_much):
     service = Service(work=work)
-    server = GrpcServer("127.0.0.1:0", SystemRuntime(), access, SETTINGS)
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime(), access, SETTINGS)
     dialer = GrpcDialer(SystemRuntime(), access, SETTINGS)
     try:
         await server.start(service.all, port)
@@ -180,7 +180,7 @@ async def test_a_few_dozen_small_frames_make_a_workers_stream_busy():
         while (frame := await stream.receive()) is not None:
             await stream.send(work_frames.Settled(worker=1, number=frame.total))
 
-    server = GrpcServer("127.0.0.1:0", SystemRuntime(), None, GrpcSettings())
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime(), None, GrpcSettings())
     dialer = GrpcDialer(SystemRuntime(), None, GrpcSettings())
     try:
         await server.start(Service(work=confirm).all, 0)

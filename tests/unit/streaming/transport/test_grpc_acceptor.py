@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
-import tomllib
 from contextlib import asynccontextmanager
 
 import grpc
-from tests.docs.pages import ROOT
+import pytest
 
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.transport.grpc_acceptor import NEWEST_KNOWN, make_server
+from woodpecker.streaming import transport
+from woodpecker.streaming.transport import grpc_acceptor, grpc_trial
 
 CROWD = 100
 
@@ -24,7 +25,8 @@ async def crowded_server():
         begun.append(request)
         return request
 
-    server = make_server((), SystemRuntime())
+    make = await grpc_trial.choose_server(runtime := SystemRuntime())
+    server = make((), runtime)
     port = server.add_insecure_port("127.0.0.1:0")
     methods = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
@@ -45,7 +47,7 @@ async def test_a_crowd_of_calls_needs_fewer_iterations_than_it_has_calls():
             if len(begun) < CROWD:
                 time.sleep(0.03)
                 await asyncio.sleep(0)
-        assert len(begun) == CROWD, "after an upgrade of gRPC, check and raise NEWEST_KNOWN"
+        assert len(begun) == CROWD, "adapt the acceptor to this version of gRPC"
         replies = await asyncio.to_thread(lambda: [call.result(30) for call in calls])
         assert replies == [b"%d" % number for number in range(CROWD)]
 
@@ -59,10 +61,32 @@ async def test_stopping_ends_the_calls_that_have_not_begun():
         await asyncio.gather(*asyncio.all_tasks() - before, return_exceptions=True)
 
 
-def test_pip_installs_only_versions_of_grpc_that_the_acceptor_knows():
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    (wanted,) = [
-        one for one in project["optional-dependencies"]["grpc"] if one.startswith("grpcio>")
-    ]
-    major, minor = NEWEST_KNOWN
-    assert wanted.endswith(f",<{major}.{minor + 1}")
+async def test_the_version_of_grpc_does_not_decide(monkeypatch, caplog):
+    monkeypatch.setattr(grpc, "__version__", "1.999.0")
+    assert await grpc_trial.choose_server(SystemRuntime()) is grpc_acceptor.make_server
+    assert not caplog.records
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("change", ["class", "function", "hooks", "poller", "hang"])
+async def test_a_server_warns_and_serves_if_the_private_parts_of_grpc_change(
+    change, monkeypatch, caplog
+):
+    match change:
+        case "class":
+            monkeypatch.delattr(transport, "grpc_acceptor")
+            monkeypatch.setitem(sys.modules, grpc_acceptor.__name__, None)
+        case "function":
+            monkeypatch.setattr(grpc_acceptor, "_cygrpc", object())
+        case "hooks":
+            for name in ("_request_call", "_make_request_call_future"):
+                monkeypatch.delattr(grpc_acceptor._Core, name)
+        case "poller":
+            monkeypatch.setattr(grpc_acceptor, "_pollers", list)
+        case "hang":
+            monkeypatch.setattr(grpc_trial, "TIMEOUT_S", 0.3)
+            monkeypatch.setattr(grpc_acceptor._Calls, "_hand_out", lambda _: None)
+    async with crowded_server() as (_, calls, _):
+        replies = await asyncio.to_thread(lambda: [call.result(30) for call in calls])
+    assert replies == [b"%d" % number for number in range(CROWD)]
+    assert "accepts only one call at a time" in caplog.text

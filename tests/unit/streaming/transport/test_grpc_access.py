@@ -32,7 +32,7 @@ SECRET = Access(secret=b"only we know")
 
 @asynccontextmanager
 async def served(access=None, settings=DEFAULTS):
-    server = GrpcServer("127.0.0.1:0", SystemRuntime(), access, settings)
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime(), access, settings)
     await server.start(Service().all)
     try:
         yield server.address
@@ -134,9 +134,9 @@ async def test_an_address_in_use_is_told():
 
 
 async def test_a_server_that_never_served_gives_its_port_back():
-    server = GrpcServer("127.0.0.1:0", SystemRuntime())
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime())
     await server.close()
-    again = GrpcServer(server.address, SystemRuntime())
+    again = await GrpcServer.open(server.address, SystemRuntime())
     await again.start(Service().all)
     assert await outcome(again.address) is None
     await again.close()
@@ -194,7 +194,7 @@ async def test_a_refusal_that_nobody_waits_for_any_more_is_no_noise():
     refusal = Refusal(kind=ErrorCode.LATER, message="a test says so")
     go_on = asyncio.Event()
     service = Service(reply=Refused(refusal), wait=go_on)
-    server = GrpcServer("127.0.0.1:0", SystemRuntime())
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime())
     await server.start(service.all)
     dialer = GrpcDialer(SystemRuntime())
     with pytest.raises(Refused):

@@ -102,7 +102,7 @@ def test_ranges_of_a_cursor_count_too() -> None:
 
 @pytest.mark.deep
 async def test_a_server_says_so_and_lives_on() -> None:
-    server = GrpcServer("127.0.0.1:0", SystemRuntime())
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime())
     await server.start(Service().all)
     messages = b"\x0a\x00" * (VALUES_MAX + 1)
     batch = b"\x22" + _varint(len(messages)) + messages
@@ -117,7 +117,9 @@ async def test_a_server_says_so_and_lives_on() -> None:
 
 
 async def test_a_server_closes_a_connection_without_calls() -> None:
-    server = GrpcServer("127.0.0.1:0", SystemRuntime(), settings=GrpcSettings(idle_ms=200))
+    server = await GrpcServer.open(
+        "127.0.0.1:0", SystemRuntime(), settings=GrpcSettings(idle_ms=200)
+    )
     await server.start(Service().all)
     async with grpc.aio.insecure_channel(server.address) as channel, asyncio.timeout(20):
         for _ in range(2):

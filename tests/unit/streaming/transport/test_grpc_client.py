@@ -7,7 +7,13 @@ import socket
 
 import grpc.aio
 import pytest
+from prometheus_client import CollectorRegistry
 
+from woodpecker.host.ports import free_port
+from woodpecker.observability.levels import Levels
+from woodpecker.observability.names import Gauge
+from woodpecker.observability.prometheus import PrometheusObserver
+from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, requests
@@ -17,6 +23,7 @@ from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 from woodpecker.testing.conformance.stream_transport import Service
+from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.relay import Relay, listen_on
 
 ADD = requests.AddPchannels(count=1)
@@ -137,7 +144,7 @@ async def test_a_stream_to_a_frozen_server_ends_when_a_ping_gets_no_answer() -> 
         await asyncio.Event().wait()
 
     settings = GrpcSettings(keepalive_ms=500, keepalive_timeout_ms=1_000)
-    server = GrpcServer("127.0.0.1:0", SystemRuntime())
+    server = await GrpcServer.open("127.0.0.1:0", SystemRuntime())
     dialer = GrpcDialer(SystemRuntime(), settings=settings)
     target = "127.0.0.1", int(server.address.rpartition(":")[2])
     try:
@@ -154,3 +161,24 @@ async def test_a_stream_to_a_frozen_server_ends_when_a_ping_gets_no_answer() -> 
     finally:
         await dialer.close()
         await server.close()
+
+
+@pytest.mark.parametrize("changing", ["address", "certificate"])
+async def test_unused_channels_are_bounded_and_counted(changing, silent, monkeypatch, tmp_path):
+    monkeypatch.setattr(grpc_client, "MOST_UNUSED_CHANNELS", 3)
+    registry, authority = CollectorRegistry(), make_certificates(tmp_path).ca
+    level = Levels(PrometheusObserver(registry)).of(Gauge.GRPC_CONNECTIONS)
+    dialer = GrpcDialer(SystemRuntime(), Access(tls_ca=authority), level=level)
+    try:
+        used = dialer.acquire(silent)
+        for _ in range(8):
+            if changing == "certificate":
+                authority.write_text(authority.read_text() + "\n")
+            call = dialer.endpoint(f"127.0.0.1:{free_port()}").call(ADD)
+            assert await kind_of(call) is ErrorCode.UNAVAILABLE
+        assert 2 <= registry.get_sample_value("woodpecker_grpc_connections") <= 4
+        assert list(dialer._users) == [used]
+        assert used.get_state() is not grpc.ChannelConnectivity.SHUTDOWN
+    finally:
+        await dialer.close()
+    assert registry.get_sample_value("woodpecker_grpc_connections") == 0

@@ -40,7 +40,7 @@ async def test_only_a_member_is_believed(who):
     async with wp.connect("memory://") as store:
         key = await access_of(store).add_key("ann", with_key=True)
         authorizer = Authorizer(Keyring(SECRET, runtime), runtime, await access_of(store).load())
-    server = GrpcServer("127.0.0.1:0", runtime)
+    server = await GrpcServer.open("127.0.0.1:0", runtime)
     await server.start(Services(handler=handler, authorizer=authorizer))
 
     async def seen_through(access):

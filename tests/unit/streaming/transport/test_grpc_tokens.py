@@ -52,7 +52,7 @@ def issuer():
 async def dialed(issuer, access=None, tokens=None):
     """Yield an endpoint, the queue of its callers, and the server."""
     async with issuer.authorizer() as authorizer, asyncio.timeout(30):
-        server, assignment = GrpcServer("127.0.0.1:0", SystemRuntime()), Assignment()
+        server, assignment = await GrpcServer.open("127.0.0.1:0", SystemRuntime()), Assignment()
         await server.start(Services(assignment=assignment, authorizer=authorizer))
         dialer = GrpcDialer(SystemRuntime(), access, tokens=tokens)
         try:
