@@ -36,7 +36,6 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: woodpecker-defaults
-  labels: {app: woodpecker}
 data:
   WOODPECKER_SECRET_FILE: /etc/woodpecker/secret/secret
 ---

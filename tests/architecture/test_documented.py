@@ -27,7 +27,8 @@ def test_every_error_class_is_listed_with_a_code_of_its_own() -> None:
         for value in vars(errors).values()
         if inspect.isclass(value) and issubclass(value, errors.WoodpeckerError)
     } - {errors.WoodpeckerError}
-    assert defined == set(errors.ALL_ERRORS)
+    # Users know this one only by its two bases.
+    assert defined == {*errors.ALL_ERRORS, errors.Unconfirmed}
     assert len({error.code for error in errors.ALL_ERRORS}) == len(errors.ALL_ERRORS)
 
 

@@ -199,6 +199,7 @@ def test_the_service_monitor_scrapes_each_member_once_and_verifies_it():
 def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
     objects, _, pod = rendered(TRIAL)
     assert sorted(one["kind"] for one in objects) == [
+        "ConfigMap",
         "PodDisruptionBudget",
         "Service",
         "Service",

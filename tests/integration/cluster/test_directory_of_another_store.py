@@ -9,8 +9,39 @@ import pytest
 from tests.processes import clean_env
 
 import woodpecker as wp
+from woodpecker.codec.journal import Kind
+from woodpecker.logstore.disk_files import DirectoryDisk
+from woodpecker.logstore.node import Node
+from woodpecker.logstore.settings import MIN_FILE_BYTES, NodeSettings
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.server.roles.journal_owner import check_owner
 from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.member import MemberNode
+
+
+async def run_journal(directory, *kinds):
+    """Open and close a journal, and put records of these kinds about a log into it."""
+    settings = NodeSettings(node="n1", file_bytes=MIN_FILE_BYTES)
+    node = await Node.open(DirectoryDisk(directory), SystemRuntime(), settings=settings)
+    for kind in kinds:
+        node.journal.put(kind, log_id="ab" * 16, segment_id=1, block=0)
+    await node.close()
+
+
+@pytest.mark.parametrize("kind", [Kind.FLOOR, Kind.END])
+async def test_only_an_empty_journal_that_is_not_running_may_move(tmp_path, kind, caplog):
+    directory = tmp_path / "journal"
+    arguments = directory, str(tmp_path / "new"), SystemRuntime()
+    await run_journal(directory)
+    await check_owner(*arguments)
+    assert "The journal is empty" in caplog.text
+    held = DirectoryDisk(directory)
+    with pytest.raises(wp.InvalidRequest, match="correct --store"):
+        await check_owner(*arguments)
+    await held.close()
+    await run_journal(directory, kind)
+    with pytest.raises(wp.InvalidRequest, match="correct --store"):
+        await check_owner(*arguments)
 
 
 @pytest.mark.parametrize("kind", [MemberNode, pytest.param(LogStoreNode, marks=pytest.mark.slow)])
@@ -18,17 +49,13 @@ async def test_a_directory_serves_only_its_own_store(tmp_path, kind):
     def node(store):
         return kind("n1", tmp_path, store=str(tmp_path / store))
 
-    async def serve(store="right", *, writes=False):
-        running = node(store)
+    async def serve():
+        running = node("right")
         try:
             await running.start()
-            if writes:
-                async with wp.connect(tmp_path / store) as client:
-                    log = await client.create_log("a", mode="quorum", replicas=1)
-                    async with log.open_writer() as writer:
-                        await writer.append(b"x")
         finally:
             await running.stop()
+        await run_journal(running.disk, Kind.FLOOR)
 
     async def refusal(store):
         options = {"env": clean_env(), "capture_output": True, "text": True, "timeout": 30}
@@ -36,9 +63,7 @@ async def test_a_directory_serves_only_its_own_store(tmp_path, kind):
         assert ended.returncode == 3, ended.stderr
         return ended.stderr
 
-    # While the journal is empty, it may move.
-    await serve("former")
-    await serve(writes=True)
+    await serve()
     # Earlier versions did not write this file.
     (node("right").disk / "store-id").unlink()
     assert "there is no store at" in await refusal("mistyped")

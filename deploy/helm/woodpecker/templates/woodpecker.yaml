@@ -78,7 +78,6 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-defaults
-  labels: {app: {{ $name }}}
 data:
   WOODPECKER_SECRET_FILE: /etc/woodpecker/secret/secret
 {{- end }}

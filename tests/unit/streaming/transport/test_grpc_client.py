@@ -166,7 +166,7 @@ async def test_a_stream_to_a_frozen_server_ends_when_a_ping_gets_no_answer() -> 
 @pytest.mark.parametrize("changing", ["address", "certificate"])
 async def test_unused_channels_are_bounded_and_counted(changing, silent, monkeypatch, tmp_path):
     monkeypatch.setattr(grpc_client, "MOST_UNUSED_CHANNELS", 3)
-    registry, authority = CollectorRegistry(), make_certificates(tmp_path).ca
+    registry, authority = CollectorRegistry(), make_certificates(tmp_path).ca_file
     level = Levels(PrometheusObserver(registry)).of(Gauge.GRPC_CONNECTIONS)
     dialer = GrpcDialer(SystemRuntime(), Access(tls_ca=authority), level=level)
     try:
