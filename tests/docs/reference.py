@@ -69,6 +69,7 @@ CHAPTERS = {
         "client.describe.Description", "client.describe.CursorLag", "client.retention.TrimReport",
         "client.verify.VerifyReport", "client.salvage.RecoverReport", "client.export.ExportReport",
         "client.background.WorkReport", "client.batch.CallerColumn", "client.objects.LogObject",
+        "client.snapshot_checks.SnapshotInfo", "client.snapshot_checks.SnapshotId",
         "streaming.SubscriptionState", "streaming.Lag", "streaming.ChannelTrim",
         "streaming.Appended",
     ),

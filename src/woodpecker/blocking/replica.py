@@ -45,17 +45,17 @@ class FunctionsInThread(replica.StateFunctions):
             await self._thread.run(lambda: None)
             raise
 
-    async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
+    async def use_file(self, function: UseFile, file: IO[bytes]) -> object:
         try:
-            await self._thread.run(partial(self._use_file, function, file))
+            return await self._thread.run(partial(self._use_file, function, file))
         except asyncio.CancelledError:
             # The file must stay open until the function has returned.
             await self._thread.run(lambda: None)
             raise
 
-    def _use_file(self, function: UseFile, file: IO[bytes]) -> None:
+    def _use_file(self, function: UseFile, file: IO[bytes]) -> object:
         _running.set(self)
-        _call(function, file)
+        return _call(function, file)
 
     def _apply_all(self, batch: Batch) -> None:
         _running.set(self)
@@ -65,7 +65,7 @@ class FunctionsInThread(replica.StateFunctions):
             _call(self.apply, entry)
 
 
-def _call(function: Callable[[T], object], argument: T) -> None:
+def _call(function: Callable[[T], object], argument: T) -> object:
     try:
         result = function(argument)
     except (StopIteration, SystemExit) as error:
@@ -77,6 +77,7 @@ def _call(function: Callable[[T], object], argument: T) -> None:
             f"the blocking API cannot await {function!r}: pass a plain function, or use "
             "woodpecker.connect"
         )
+    return result
 
 
 class Replica(Shown, Handle):
@@ -99,6 +100,11 @@ class Replica(Shown, Handle):
     def ended_by(self) -> BaseException | None:
         """The error that ended this replica, or None if there has been none."""
         return self._inner.ended_by
+
+    @property
+    def snapshot_error(self) -> Exception | None:
+        """The error of the last automatic snapshot, or None if a snapshot has succeeded since."""
+        return self._inner.snapshot_error
 
     wait_for = mirror(replica.Replica.wait_for)
     catch_up = mirror(replica.Replica.catch_up)

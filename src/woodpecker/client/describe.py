@@ -8,6 +8,7 @@ from woodpecker.client.cursor import list_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader import tail
+from woodpecker.client.snapshot_checks import SnapshotInfo, describe_snapshots
 from woodpecker.core.file_rules import UNIT_BYTES, padded
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Claim, Loss, Manifest, Options, Segment
@@ -50,6 +51,7 @@ class Description:
         attributes: Your own keys and values, as stored with the log.
         losses: The losses that were accepted with ``Log.recover``.
         created_at_ms: The time of creation, in milliseconds since 1970.
+        snapshots: The snapshots of each replica, newest first.
     """
 
     name: str
@@ -69,6 +71,7 @@ class Description:
     attributes: dict[str, str]
     losses: tuple[Loss, ...]
     created_at_ms: int
+    snapshots: tuple[SnapshotInfo, ...] = ()
 
 
 async def describe(env: Environment, name: str, log_id: str) -> Description:
@@ -98,6 +101,7 @@ async def describe(env: Environment, name: str, log_id: str) -> Description:
         attributes=dict(manifest.attributes),
         losses=manifest.losses,
         created_at_ms=manifest.created_at_ms,
+        snapshots=await describe_snapshots(env, manifest, cursors),
     )
 
 

@@ -225,7 +225,8 @@ class Log:
                 Unless the client is read-only, retention then keeps the entries that no snapshot
                 covers yet.
             load: Replaces your whole state with the contents of such a file. It is called at the
-                start, and again whenever the next entry has been trimmed.
+                start, and again whenever the next entry has been trimmed. It should return None.
+                Any other result is ignored, with a warning.
             snapshot_every: Save a snapshot in the background after this many entries. By default,
                 only ``Replica.snapshot`` saves one.
             keep_snapshots: How many snapshots to keep, from 1 to 100. The log is trimmed to the
@@ -339,10 +340,13 @@ class Log:
     ) -> retention.TrimReport:
         """Remove all entries below the seq ``before``. Their space is freed in the background.
 
+        Without ``hold``, a trim past a replica's newest snapshot loses that replica's state. The
+        report names such replicas, and the call logs an error for each.
+
         Args:
             before: The first seq to keep.
             dry_run: Report what would be removed, and change nothing.
-            hold: Keep the entries that any cursor has yet to read. Without ``hold``, the trim
+            hold: Keep the entries that any cursor or snapshot needs. Without ``hold``, the trim
                 ignores cursors, and reading from a cursor below ``before`` then raises
                 ``OutOfRange``.
         Raises:
@@ -354,7 +358,13 @@ class Log:
             self._check_writable()
             check_free(await self._manifest(), by=self._claim)
         return await retention.trim(
-            self._env, self.name, self.log_id, before=before, dry_run=dry_run, hold=hold
+            self._env,
+            self.name,
+            self.log_id,
+            before=before,
+            dry_run=dry_run,
+            hold=hold,
+            checks_snapshots=True,
         )
 
     async def alter(
@@ -400,7 +410,7 @@ class Log:
         self._env.hub.work(self.name)
 
     async def describe(self) -> Description:
-        """Return the log's size, range of seqs, segments, cursors and options."""
+        """Return the log's size, range of seqs, segments, cursors, snapshots and options."""
         return await describe(self._env, self.name, self.log_id)
 
     async def is_open(self) -> bool:
@@ -428,10 +438,11 @@ class Log:
 
         Args:
             start, end: Check only the segments that hold seqs in this range. ``end`` is exclusive.
+                The snapshots of replicas are checked only without a range.
             repair: Repair the damage that can be repaired without losing an acknowledged entry.
         Raises:
-            Corrupt: The log is damaged. The error's attribute ``where`` names the first damage that
-                was found.
+            Corrupt: The log is damaged, or a replica lacks an intact snapshot to start from. The
+                error's attribute ``where`` names the first damage that was found.
         """
         return await verify.verify_log(
             self._env, self.name, self.log_id, start=start, end=end, repair=repair

@@ -18,8 +18,18 @@ from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.client.snapshots import SnapshotFile, SnapshotStore
 from woodpecker.core import snapshots
 from woodpecker.core.reading import check_pause
-from woodpecker.errors import Closed, InvalidRequest, LogEnded, OutOfRange, Unavailable
+from woodpecker.errors import (
+    Closed,
+    Conflict,
+    InvalidRequest,
+    LogEnded,
+    OutcomeUnknown,
+    OutOfRange,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.tasks import cancel_and_wait
 
 # An entry from a writer in this process, or from one that can wake its readers, comes sooner.
@@ -50,10 +60,10 @@ class StateFunctions:
         """Whether the running code was called by one of the functions."""
         return self._task is asyncio.current_task()
 
-    async def _wait(self, result: Awaitable[object]) -> None:
+    async def _wait(self, result: Awaitable[object]) -> object:
         self._task = asyncio.current_task()
         try:
-            await result
+            return await result
         finally:
             self._task = None
 
@@ -63,10 +73,10 @@ class StateFunctions:
             if (result := self.apply(entry)) is not None and inspect.isawaitable(result):
                 await self._wait(result)
 
-    async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
-        """Call ``save`` or ``load``."""
-        if inspect.isawaitable(result := function(file)):
-            await self._wait(result)
+    async def use_file(self, function: UseFile, file: IO[bytes]) -> object:
+        """Call ``save`` or ``load``, and return its result."""
+        result = function(file)
+        return await self._wait(result) if inspect.isawaitable(result) else result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,8 +127,11 @@ class Replica:
         self._state_lock = asyncio.Lock()  # held while one of the user's functions runs
         self._saving_lock = asyncio.Lock()
         self._error: BaseException | None = None
+        self._snapshot_error: Exception | None = None
+        self._has_warned_of_load = False
         self._is_reported = False
         self._is_torn = False  # the state may hold a part of a batch or of a snapshot
+        self._has_opened = False
         self._is_closed = False
         self._has_log_ended = False
         self._following: asyncio.Task[None] | None = None
@@ -139,6 +152,11 @@ class Replica:
         """The error that ended this replica, or None if there has been none."""
         return self._error
 
+    @property
+    def snapshot_error(self) -> Exception | None:
+        """The error of the last automatic snapshot, or None if a snapshot has succeeded since."""
+        return self._snapshot_error
+
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the entries up to the tail."""
         try:
@@ -150,6 +168,7 @@ class Replica:
         except BaseException:
             await self._stop()
             raise
+        self._has_opened = True
         return self
 
     async def wait_for(self, seq: int, *, timeout_s: float | None = None) -> None:
@@ -243,7 +262,11 @@ class Replica:
         except Exception as error:  # noqa: BLE001  raised by the next call
             if not (isinstance(error, Closed) and self._env.is_closed):
                 self._error = error
-                _log.error("%r has ended: %r", self, error)
+                # While it opens, the caller gets the error at once.
+                if self._has_opened and not isinstance(error, WoodpeckerError):
+                    log_visibly(_log, logging.ERROR, f"{self!r} has ended: {error!r}", error)
+                else:
+                    _log.error("%r has ended: %r", self, error)
         finally:
             self._is_closed |= not self._has_log_ended
             self._wake()
@@ -275,12 +298,23 @@ class Replica:
         file = SnapshotFile()
         try:
             if (seq := await self._fetch_patiently(file, patience_ms)) is not None:
-                assert self._functions.load is not None
-                load = partial(self._functions.use_file, self._functions.load, file)
-                await self._advance(load, seq)
+                await self._advance(partial(self._call_load, file), seq)
                 self._saved_seq = seq
         finally:
             file.discard()
+
+    async def _call_load(self, file: SnapshotFile) -> None:
+        assert self._functions.load is not None
+        result = await self._functions.use_file(self._functions.load, file)
+        if result is not None and not self._has_warned_of_load:
+            self._has_warned_of_load = True
+            text = (
+                f"log {self._log!r}: load= of replica {self._options.name!r} returned a value of type "
+                f"{type(result).__name__}, which is ignored. It must replace your state itself, "
+                "and return None. Otherwise the state lacks all that the snapshot holds, and the "
+                "next snapshots make that loss permanent"
+            )
+            log_visibly(_log, logging.WARNING, text)
 
     async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
         async with self._state_lock:
@@ -364,7 +398,14 @@ class Replica:
             await self._snapshot(least_entries=every)
         except Exception as error:  # noqa: BLE001  the log still has every entry
             self._saved_seq = self._next_seq
-            _log.warning("%r could not finish a snapshot, and will try again: %r", self, error)
+            is_repeated, self._snapshot_error = type(error) is type(self._snapshot_error), error
+            text = f"{self!r} could not finish a snapshot, and will try again: {error!r}"
+            if is_repeated or isinstance(error, Unavailable | OutcomeUnknown | Conflict | Closed):
+                _log.warning("%s", text)
+            else:
+                log_visibly(
+                    _log, logging.WARNING, f"{text}; the log grows until one succeeds", error
+                )
 
     async def _snapshot(self, *, least_entries: int) -> int:
         async with self._saving_lock:
@@ -379,6 +420,7 @@ class Replica:
                 await self._save(newest if is_damaged else None)
             kept = await self._snapshots.clean_up()
             self._saved_seq = kept[0].seq if kept else 0
+            self._snapshot_error = None
             return self._saved_seq
 
     async def _save(self, damaged: snapshots.Snapshot | None) -> None:

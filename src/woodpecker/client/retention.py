@@ -16,16 +16,25 @@ from woodpecker.client.kept import on_kept
 from woodpecker.client.notes import try_note
 from woodpecker.client.option_notes import check_options, list_options
 from woodpecker.client.reader_start import tail
+from woodpecker.client.snapshot_checks import ADVICE, SnapshotId, harm_of_trim, why_stranded
 from woodpecker.codec import notes
 from woodpecker.codec.holds import holders_of
 from woodpecker.core import holds
 from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.retention import clocks_agree, is_expired, span_of
-from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, OutOfRange, Unavailable
+from woodpecker.errors import (
+    Conflict,
+    Corrupt,
+    InvalidRequest,
+    OutcomeUnknown,
+    OutOfRange,
+    Unavailable,
+)
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
+from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import SegmentRef
@@ -48,6 +57,9 @@ class TrimReport:
         segments, bytes: The number and size of the segments that are removed completely.
         held_by: The cursor that limited a trim with ``hold=True``, if any.
         dry_run: Whether this was a dry run.
+        useless_snapshots: The snapshots that lose entries which follow them.
+        stranded_replicas: The names of the replicas that cannot start afterwards, because no
+            intact snapshot covers the removed entries.
     """
 
     trim_point: int
@@ -56,6 +68,8 @@ class TrimReport:
     bytes: int
     held_by: str | None
     dry_run: bool
+    useless_snapshots: tuple[SnapshotId, ...] = ()
+    stranded_replicas: tuple[str, ...] = ()
 
 
 async def trim(
@@ -67,6 +81,7 @@ async def trim(
     hold: bool = False,
     dry_run: bool = False,
     ignoring: Ignoring = None,
+    checks_snapshots: bool = False,
 ) -> TrimReport:
     """Drop all entries below seq ``before``.
 
@@ -74,6 +89,7 @@ async def trim(
         hold: stop at the lowest cursor. Without it, cursors are ignored.
         dry_run: report what would be removed, and change nothing.
         ignoring: with ``hold``, decides from a cursor's name whether to ignore it anyway.
+        checks_snapshots: also report what the trim means for the log's replicas.
     Raises:
         InvalidRequest: ``before`` is not a seq.
         OutOfRange(tail=): ``before`` is beyond the tail.
@@ -94,6 +110,14 @@ async def trim(
     report = await on_kept(
         env, manifest, lambda now: _report(env, now, target, holder, dry_run=dry_run)
     )
+    if checks_snapshots and target > manifest.trim_point:
+        try:
+            useless, stranded = await harm_of_trim(env, manifest, target)
+            report = replace(report, useless_snapshots=useless, stranded_replicas=stranded)
+        except (Corrupt, InvalidRequest) as error:
+            log_visibly(
+                _log, logging.WARNING, f"log {name!r}: the trim cannot check its snapshots: {error}"
+            )
     if dry_run or target <= manifest.trim_point:
         return report
     with env.observer.span(Operation.TRIM, log=name):
@@ -102,6 +126,8 @@ async def trim(
         else:
             changed = await _change(env, manifest, before, visible)
     env.hub.work(name)
+    for replica in report.stranded_replicas:
+        log_visibly(_log, logging.ERROR, f"log {name!r}: {why_stranded(replica, target)}: {ADVICE}")
     return replace(report, trim_point=changed.trim_point)
 
 

@@ -12,6 +12,7 @@ from woodpecker.client import holds, retention
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.objects import LogObjects
+from woodpecker.client.snapshot_checks import ADVICE, PARTS_AT_ONCE, read_parts
 from woodpecker.codec import records
 from woodpecker.codec.checksum import Checksum
 from woodpecker.core import snapshots
@@ -19,12 +20,11 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import check_free
 from woodpecker.core.snapshots import Kept, Snapshot
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange
+from woodpecker.errors import Conflict, Corrupt, InvalidRequest, OutOfRange
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import Buffer
 
 PART_BYTES = 8 << 20
-PARTS_AT_ONCE = 4
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -181,30 +181,19 @@ class SnapshotStore:
         file.seek(0)
 
     async def _read_parts(self, snapshot: Snapshot, take: Callable[[Buffer], object]) -> None:
-        names, digest = snapshots.part_names(self._name, snapshot), Checksum()
-        where = f"log {self._log!r}: the snapshot of replica {self._name!r} at seq {snapshot.seq}"
-        try:
-            for first in range(0, len(names), PARTS_AT_ONCE):
-                for data in await together(self._objects.get, names[first : first + PARTS_AT_ONCE]):
-                    digest.update(data)
-                    take(data)
-        except NotFound as error:
-            raise Corrupt(f"{where} lacks a part", where=where) from error
-        if digest.hex != snapshot.digest:
-            raise Corrupt(f"{where} fails its checksum", where=where)
+        await read_parts(self._objects, self._log, self._name, snapshot, take)
 
     def _warn_of(self, damage: Corrupt | None) -> None:
         if damage is not None:
             _log.warning("%s; the replica starts from an earlier state instead", damage)
 
     def _lost(self, next_seq: int, earliest: int, damage: Corrupt | None) -> Corrupt | OutOfRange:
-        advice = "save a snapshot from a replica that is still running, or restore a backup"
         if damage is not None:
-            text = f"{damage}, and the entries before seq {earliest} were trimmed: {advice}"
+            text = f"{damage}, and the entries before seq {earliest} were trimmed: {ADVICE}"
             return Corrupt(text, where=damage.where)
         return OutOfRange(
             f"log {self._log!r}: seqs {next_seq} to {earliest - 1} were trimmed, and no snapshot "
-            f"of replica {self._name!r} covers them: check the replica's name, {advice}",
+            f"of replica {self._name!r} covers them: check the replica's name, {ADVICE}",
             earliest=earliest,
         )
 

@@ -1,7 +1,9 @@
 """Verifies every byte along the chain of a log, or of a range of it.
 
 It reads the manifest, notes, pages, registers, blocks, padding, indexes and footers, and the end marks
-of unsealed segments. It skips what nobody reads: the bytes after the end of an unsealed file, the
+of unsealed segments. Without a range, it also reads the snapshots of replicas.
+
+It skips what nobody reads: the bytes after the end of an unsealed file, the
 words in side files, and older versions of a record.
 """
 
@@ -18,6 +20,7 @@ from woodpecker.client.indexing import check_index, describe_index, encode_index
 from woodpecker.client.notes import damaged_notes, possible_moves, rewrite_note
 from woodpecker.client.repair import beyond_repair, check_retained, repair_segment
 from woodpecker.client.sealed_objects import check_sealed
+from woodpecker.client.snapshot_checks import SnapshotId, verify_snapshots
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import ZERO_DIGEST, State
@@ -46,6 +49,8 @@ class VerifyReport:
         entries, blocks, bytes, segments: How many of each were checked.
         first_seq, next_seq: The range that was checked. ``next_seq`` is exclusive.
         repaired: The paths of the repaired objects within the store.
+        snapshots: The intact snapshots of replicas.
+        damaged_snapshots: The damaged ones, for which another snapshot or the log stands in.
     """
 
     digest: str
@@ -56,6 +61,8 @@ class VerifyReport:
     first_seq: int
     next_seq: int
     repaired: tuple[str, ...]
+    snapshots: tuple[SnapshotId, ...] = ()
+    damaged_snapshots: tuple[SnapshotId, ...] = ()
 
 
 async def verify_log(
@@ -88,7 +95,13 @@ async def verify_log(
     walk = _Walk(env, name, log_id, start=start or 0, end=end, repair=repair, progress=progress)
     with env.observer.span(Span.VERIFY, log=name):
         try:
-            return await walk.run()
+            report = await walk.run()
+            if start or end is not None:
+                return report
+            intact, damaged = await verify_snapshots(env, name, log_id)
+            for one in damaged:
+                env.observer.event(Event.CORRUPT, log=name, where=str(one))
+            return replace(report, snapshots=intact, damaged_snapshots=damaged)
         except Corrupt as error:
             env.observer.event(Event.CORRUPT, log=name, where=error.where)
             raise

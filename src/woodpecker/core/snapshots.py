@@ -100,10 +100,18 @@ def is_garbage(kept: Kept, replica: str, name: str) -> bool:
 
 def can_restore(kept: Kept, replica: str, objects: Collection[str], earliest: int) -> bool:
     """Whether a replica can start from a copy with these objects and the entries from ``earliest``."""
-    return earliest == 0 or any(
-        one.seq >= earliest and all(name in objects for name in part_names(replica, one))
-        for one in kept
-    )
+    whole = (one for one in kept if all(name in objects for name in part_names(replica, one)))
+    return can_start(tuple(whole), earliest)
+
+
+def usable(kept: Kept, earliest: int) -> Kept:
+    """Return the snapshots that the entries from ``earliest`` on can bring up to date."""
+    return tuple(one for one in kept if one.seq >= earliest)
+
+
+def can_start(intact: Kept, earliest: int) -> bool:
+    """Whether a new replica can start from these snapshots and the entries from ``earliest``."""
+    return earliest == 0 or bool(usable(intact, earliest))
 
 
 def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, Snapshot]:

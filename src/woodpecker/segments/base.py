@@ -27,6 +27,11 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.pace import Pace
 from woodpecker.storage.base import ObjectStore
 
+TAKEN_OVER = (
+    "another writer took the log over; stop, or open a new writer, with standby=True to leave that "
+    "one in place"
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentRef:

@@ -77,6 +77,7 @@ def commit(
 
     async def work(client: Client) -> None:
         from woodpecker.cli.log.positions import check_past, seq_of
+        from woodpecker.core.snapshots import CURSOR_PREFIX
 
         log = await client.open_log(name)
         check_past(position, "POSITION", client.environment.runtime.now_us())
@@ -86,6 +87,11 @@ def commit(
             opened, is_new = await _find(client, log, cursor), False
         except NotFound:
             opened, is_new = await log.cursor(cursor, start=position_seq), True
+        if cursor.startswith(CURSOR_PREFIX) and position_seq > opened.position:
+            warn(
+                f"cursor {cursor} keeps the entries that a replica's snapshots need, and retention "
+                f"may now remove them: to undo this, commit {opened.position}"
+            )
         if opened.position != position_seq:
             await opened.commit(position_seq)
         if session.is_json:

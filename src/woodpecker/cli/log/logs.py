@@ -202,7 +202,7 @@ async def _services(client: Client, names: Iterable[str]) -> dict[str, str]:
 
 
 def describe(ctx: typer.Context, name: Name) -> None:
-    """Show the state, segments, cursors and options of a log."""
+    """Show the state, segments, cursors, snapshots and options of a log."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> Description:
@@ -245,6 +245,16 @@ def _print_description(found: Description) -> None:
         print_table(
             ("cursor", "position", "lag"), [(c.name, c.position, c.lag) for c in found.cursors]
         )
+    if found.snapshots:
+        print()
+        print_table(
+            ("snapshot of", "seq", "state", "size", "stored"),
+            [
+                (s.replica, s.seq, s.state, s.bytes and bytes_text(s.bytes),
+                 s.stored_at_ms and time_text(s.stored_at_ms))
+                for s in found.snapshots
+            ],
+        )  # fmt: skip
     if found.segments:
         print()
         print_table(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from woodpecker.client.background import WorkReport
     from woodpecker.client.client import Client
     from woodpecker.client.log import Log
+    from woodpecker.client.retention import TrimReport
 
 
 def add_to(app: typer.Typer) -> None:
@@ -39,37 +41,69 @@ def trim(
         bool, typer.Option("--dry-run", help="Show what would be removed, and change nothing.")
     ] = False,
     hold: Annotated[
-        bool, typer.Option("--hold", help="Keep the entries that a cursor has not passed yet.")
+        bool, typer.Option("--hold", help="Keep the entries that a cursor or a snapshot needs.")
     ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
     """Remove the oldest entries of a log.
 
-    Segments that hold only removed entries are deleted immediately.
+    Segments that hold only removed entries are deleted immediately. At a terminal, the command
+    asks first if a replica would lose its last snapshot.
     """
     session: Session = ctx.obj
 
-    async def work(client: Client) -> None:
-        from woodpecker.cli.log.positions import seq_of
-        from woodpecker.client.retention import drop_trimmed
+    def run(position: str, *, dry_run: bool) -> TrimReport:
+        async def work(client: Client) -> TrimReport:
+            from woodpecker.cli.log.positions import seq_of
+            from woodpecker.client.retention import drop_trimmed
 
-        log = await client.open_log(name)
-        seq = await seq_of(client, log, before, "--before")
-        report = await log.trim(seq, dry_run=dry_run, hold=hold)
-        if not dry_run:
-            await drop_trimmed(client.environment, name, log_id=log.log_id)
-        if session.is_json:
-            print_json(report)
-            return
-        verb = "would begin" if dry_run else "begins"
-        print(f"log {name} {verb} at seq {report.trim_point}")
-        print(
-            f"{'would remove' if dry_run else 'removed'} {counted(report.entries, 'entry')} "
-            f"and {counted(report.segments, 'whole segment')} ({bytes_text(report.bytes)})"
+            log = await client.open_log(name)
+            seq = await seq_of(client, log, position, "--before")
+            report = await log.trim(seq, dry_run=dry_run, hold=hold)
+            if not dry_run:
+                await drop_trimmed(client.environment, name, log_id=log.log_id)
+            return report
+
+        return session.with_client(work, reads=dry_run)
+
+    # A script that captures the output would wait for an answer to a question that nobody sees.
+    if not (dry_run or yes) and all(
+        one and one.isatty() for one in (sys.stdin, sys.stdout, sys.stderr)
+    ):
+        planned = run(before, dry_run=True)
+        if planned.stranded_replicas:
+            _warn_of_snapshots(planned)
+            typer.confirm(f"Trim log {name} anyway?", abort=True, err=True)
+        if not planned.held_by:
+            # A position such as "latest" may have moved past what was checked.
+            before = str(planned.trim_point)
+    report = run(before, dry_run=dry_run)
+    _warn_of_snapshots(report)
+    if session.is_json:
+        print_json(report)
+    else:
+        _print_trim(name, report)
+
+
+def _print_trim(name: str, report: TrimReport) -> None:
+    print(f"log {name} {'would begin' if report.dry_run else 'begins'} at seq {report.trim_point}")
+    print(
+        f"{'would remove' if report.dry_run else 'removed'} {counted(report.entries, 'entry')} "
+        f"and {counted(report.segments, 'whole segment')} ({bytes_text(report.bytes)})"
+    )
+    if report.held_by:
+        print(f"cursor {report.held_by} holds back the rest")
+
+
+def _warn_of_snapshots(report: TrimReport) -> None:
+    for one in report.useless_snapshots:
+        warn(f"{one} {'would become' if report.dry_run else 'is now'} useless")
+    # A real trim has logged these already.
+    for replica in report.stranded_replicas if report.dry_run else ():
+        warn(
+            f"replica {replica!r} could never start again, because no intact snapshot covers the "
+            f"entries before seq {report.trim_point}: save a snapshot first, or add --hold"
         )
-        if report.held_by:
-            print(f"cursor {report.held_by} holds back the rest")
-
-    session.with_client(work, reads=dry_run)
 
 
 def collect(
@@ -119,7 +153,7 @@ def verify(
         int | None, typer.Option("--to", min=0, metavar="SEQ", help="Stop before this seq.")
     ] = None,
 ) -> None:
-    """Read a whole log and verify its checksums."""
+    """Read a whole log and its snapshots, and verify their checksums."""
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
@@ -128,15 +162,20 @@ def verify(
         for flag, seq in (("--from", start), ("--to", end)):
             if seq is not None and seq > tail:
                 warn(f"{flag} {seq} is a seq beyond the end of the log, which is {tail}")
+        for one in report.damaged_snapshots:
+            warn(f"{one} is damaged; the replica can start without it, so save a new snapshot soon")
         if session.is_json:
             print_json(report)
             return
+        verdict = "has intact entries" if report.damaged_snapshots else "is intact"
         print(
-            f"log {name} is intact: seq {report.first_seq} .. {report.next_seq} "
+            f"log {name} {verdict}: seq {report.first_seq} .. {report.next_seq} "
             f"(exclusive), {counted(report.blocks, 'block')} in "
             f"{counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
         )
         print(f"digest {report.digest}")
+        for one in report.snapshots:
+            print(f"verified {one}")
         for key in report.repaired:
             print(f"repaired {key}")
 

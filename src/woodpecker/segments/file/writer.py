@@ -26,6 +26,7 @@ from woodpecker.errors import (
 from woodpecker.host.machine import open_files_limit
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, post
+from woodpecker.segments.base import TAKEN_OVER
 from woodpecker.segments.file.aligned import BUFFER_BYTES, SMALL_BYTES, Buffers
 from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.recovery import first_position
@@ -195,9 +196,7 @@ class FileWriter:
         """Reopen and lock the files, or fail if the log was taken over. Raises: OSError."""
         if self._appender.is_parked and not self._appender.unpark():
             path = self._appender.file.path
-            self._fail(
-                lambda: Fenced(f"{path}: another writer took the log over", outcome="not_written")
-            )
+            self._fail(lambda: Fenced(f"{path}: {TAKEN_OVER}", outcome="not_written"))
             self._disk.released(self)
 
     def allocate(self, size_bytes: int) -> memoryview | None:
@@ -344,7 +343,7 @@ class FileWriter:
     def _why(self, step: Step) -> Callable[[], WoodpeckerError]:
         path, error = self._appender.file.path, self._appender.error
         if step is Step.FENCED:
-            return lambda: Fenced(f"{path}: another writer took the log over", outcome="unknown")
+            return lambda: Fenced(f"{path}: {TAKEN_OVER}", outcome="unknown")
         return lambda: OutcomeUnknown(
             f"the disk failed, and this writer ends: {error}; check the disk, open a new writer, then call "
             "writer.resolve()"
@@ -413,7 +412,7 @@ class FileWriter:
         self._appender.write_hint()
         self._appender.close(trim=not is_fenced)
         if is_fenced:
-            raise Fenced(f"{self._appender.file.path}: another writer took the log over")
+            raise Fenced(f"{self._appender.file.path}: {TAKEN_OVER}")
 
     async def abandon(self) -> None:
         if self._is_released:

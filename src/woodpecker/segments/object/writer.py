@@ -26,7 +26,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff, delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.segments.base import ReadManifest
+from woodpecker.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.segments.object.link import BucketLink
 from woodpecker.segments.object.tail import ObjectTail, Tails
 from woodpecker.storage.base import Buffer, ObjectStore
@@ -184,7 +184,7 @@ class ObjectSegmentWriter:
     def _fenced(self, number: int, proven: int | None) -> Fenced:
         outcome = "not_written" if proven is not None and number >= proven else "unknown"
         return Fenced(
-            f"{self._where()}: another writer took the log over; stop, or open a new writer, with standby=True to leave that one in place",
+            f"{self._where()}: {TAKEN_OVER}",
             outcome=outcome,  # type: ignore[arg-type]
         )
 

@@ -24,7 +24,7 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.segments.base import ReadManifest
+from woodpecker.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.segments.quorum.links import Peer
 from woodpecker.segments.quorum.pipe import ReplicaPipe
 from woodpecker.segments.quorum.watch import Watch
@@ -269,7 +269,7 @@ class QuorumSegmentWriter:
         self._wake()
 
     def _fail(self, effect: rules.Fail) -> None:
-        fenced = f"{self._where()}: another writer took the log over; stop, or open a new writer, with standby=True to leave that one in place"
+        fenced = f"{self._where()}: {TAKEN_OVER}"
         why = f"{self._where()}: {self._why}"
         if self._ended is None:
             self._ended = (

@@ -447,6 +447,16 @@ class Cursor(Answer):
     lag: int
 
 
+class Snapshot(Answer):
+    """A replica's state before ``seq``. ``state`` is stored, incomplete, useless or unknown."""
+
+    replica: str
+    seq: int
+    state: str
+    size_bytes: int | None
+    stored_at_ms: int | None
+
+
 class LogDetail(Answer):
     """A log with its newest 500 segments, oldest first."""
 
@@ -458,6 +468,7 @@ class LogDetail(Answer):
     cursors: list[Cursor]
     segments: list[Segment]
     losses: list[str]
+    snapshots: list[Snapshot]
 
 
 class Entry(msgspec.Struct, kw_only=True, omit_defaults=True):

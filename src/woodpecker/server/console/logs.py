@@ -40,7 +40,7 @@ async def list_logs(backend: Backend, asked: Listing) -> answers.Logs:
 
 
 async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
-    """Describe a log with its segments, cursors and options"""
+    """Describe a log with its segments, cursors, snapshots and options"""
     client = await backend.store()
     log = await client.open_log(asked.name)
     found = await log.describe()
@@ -63,6 +63,16 @@ async def describe_log(backend: Backend, asked: Named) -> answers.LogDetail:
         ],
         segments=[_segment(segment) for segment in segments],
         losses=[f"from seq {loss.from_seq}: {loss.reason}" for loss in found.losses],
+        snapshots=[
+            answers.Snapshot(
+                replica=one.replica,
+                seq=one.seq,
+                state=one.state,
+                size_bytes=one.bytes,
+                stored_at_ms=one.stored_at_ms,
+            )
+            for one in found.snapshots
+        ],
     )
 
 

@@ -59,6 +59,19 @@ export function LogPage({ name }) {
             ["Lag", (cursor) => count(cursor.lag), "number"],
           ]}
         />`}
+      ${found.snapshots?.length > 0 && html`<h2>Snapshots</h2>
+        <${Table}
+          label="Snapshots"
+          keyOf=${(each) => `${each.replica}/${each.seq}`}
+          rows=${found.snapshots}
+          columns=${[
+            ["Replica", (each) => html`<${Text} value=${each.replica} />`],
+            ["Seq", (each) => count(each.seq), "number"],
+            ["State", (each) => each.state],
+            ["Size", (each) => (each.size_bytes === null ? "" : bytes(each.size_bytes)), "number"],
+            ["Stored", (each) => moment(each.stored_at_ms)],
+          ]}
+        />`}
       <${Entries} name=${name} />
       <details class="options">
         <summary>Options</summary>

@@ -30,7 +30,7 @@ export function MembersPage() {
           ["Logs", (each) => each.pchannels, "number"],
           ["Write rate", (each) => `${bytes(each.bytes_s)}/s`, "number"],
           ["Write delay", (each) => milliseconds(each.lag_ms), "number"],
-          ["Memory", (each) => bytes(each.memory_bytes), "number"],
+          ["Caches", (each) => bytes(each.memory_bytes), "number"],
           ["Address", (each) => each.address],
           ["Zone", (each) => each.zone],
           ["Version", (each) => each.version],

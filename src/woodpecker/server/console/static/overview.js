@@ -143,7 +143,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["Members", found.has_service && html`<a href="#/members">${found.members}</a>`],
       ["Channels", found.has_service && html`<a href="#/channels">${count(found.channels)}</a>`],
       ["Partitions", found.has_service && count(found.partitions)],
-      ["Memory for channels", found.has_service && bytes(found.memory_bytes)],
+      ["Caches of channels", found.has_service && bytes(found.memory_bytes)],
       ["Cost of requests", found.cost_per_month !== null && cost(found)],
       ["Traffic to journals", found.transfer_per_month >= 1 && transfer(found.transfer_per_month)],
       ["Last backup", found.last_backup_at_ms !== null && (found.last_backup_at_ms ? moment(found.last_backup_at_ms) : "No good one is left")],

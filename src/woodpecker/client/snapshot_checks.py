@@ -1,0 +1,237 @@
+"""Reads the snapshots of all replicas of a log, to describe, verify or trim that log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from woodpecker.client.cursor import Cursor, list_cursors
+from woodpecker.client.environment import Environment
+from woodpecker.client.objects import LogObjects
+from woodpecker.codec import keys, records
+from woodpecker.codec.checksum import Checksum
+from woodpecker.core import snapshots
+from woodpecker.core.manifest import Manifest
+from woodpecker.core.snapshots import Kept, Snapshot
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.waves import together
+from woodpecker.storage.base import Buffer, ObjectInfo
+
+PARTS_AT_ONCE = 4
+REPLACED_TRIES = 8
+LISTING_S = 5.0
+ADVICE = "save a snapshot from a replica that is still running, or restore a backup"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotId:
+    """A snapshot in the result of ``Log.trim`` or ``Log.verify``.
+
+    Attributes:
+        replica: The ``name`` of the replicas that share it.
+        seq: It holds the state after all entries below this seq.
+    """
+
+    replica: str
+    seq: int
+
+    def __str__(self) -> str:
+        return f"the snapshot of replica {self.replica!r} at seq {self.seq}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotInfo:
+    """A snapshot in the result of ``Log.describe``.
+
+    Attributes:
+        replica, seq: The same as in ``SnapshotId``.
+        state: ``"stored"``, ``"incomplete"`` if a part is missing, ``"useless"`` if entries after
+            it were trimmed, or ``"unknown"`` if the store cannot be listed. Only ``Log.verify``
+            checks its contents.
+        bytes: Its size, or None if none of it was found.
+        stored_at_ms: When it was saved, restored or copied here, in milliseconds since 1970.
+    """
+
+    replica: str
+    seq: int
+    state: str
+    bytes: int | None
+    stored_at_ms: int | None
+
+
+async def read_parts(
+    objects: LogObjects,
+    log: str,
+    replica: str,
+    snapshot: Snapshot,
+    take: Callable[[Buffer], object],
+) -> None:
+    """Pass a snapshot's parts to ``take``. Raises: Corrupt: one is missing or wrong."""
+    names, digest = snapshots.part_names(replica, snapshot), Checksum()
+    where = f"log {log!r}: {SnapshotId(replica=replica, seq=snapshot.seq)}"
+    try:
+        for first in range(0, len(names), PARTS_AT_ONCE):
+            for data in await together(objects.get, names[first : first + PARTS_AT_ONCE]):
+                digest.update(data)
+                take(data)
+    except NotFound as error:
+        raise Corrupt(f"{where} lacks a part", where=where) from error
+    if digest.hex != snapshot.digest:
+        raise Corrupt(f"{where} fails its checksum", where=where)
+
+
+async def describe_snapshots(
+    env: Environment, manifest: Manifest, cursors: Iterable[Cursor]
+) -> tuple[SnapshotInfo, ...]:
+    """Return the snapshots by replica, newest first. A log without any costs no request."""
+    listed = _listed(manifest, cursors)
+    stored = await _stored_parts(env, manifest) if any(listed.values()) else None
+
+    def info(replica: str, one: Snapshot) -> SnapshotInfo:
+        parts = (
+            [stored[name] for name in snapshots.part_names(replica, one) if name in stored]
+            if stored
+            else []
+        )
+        if one.seq < manifest.trim_point:
+            state = "useless"
+        elif stored is None:
+            state = "unknown"
+        else:
+            state = "stored" if len(parts) == one.parts else "incomplete"
+        return SnapshotInfo(
+            replica=replica,
+            seq=one.seq,
+            state=state,
+            bytes=sum(part.size for part in parts) if parts else None,
+            stored_at_ms=max((part.modified_ms for part in parts), default=None),
+        )
+
+    return tuple(info(replica, one) for replica, kept in listed.items() for one in kept)
+
+
+async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, ObjectInfo] | None:
+    root = keys.objects_prefix(manifest.log_id)
+    # A log can be described during an outage of its bucket, and without access to it.
+    with suppress(TimeoutError, Unavailable, InvalidRequest, NotFound):
+        async with asyncio.timeout(LISTING_S):
+            return {
+                info.key.removeprefix(root): info
+                for storage in manifest.storages
+                async for page in env.places.objects(storage).list(root + snapshots.OBJECT_PREFIX)
+                for info in page
+            }
+    return None
+
+
+async def harm_of_trim(
+    env: Environment, manifest: Manifest, trim_point: int
+) -> tuple[tuple[SnapshotId, ...], tuple[str, ...]]:
+    """Return the snapshots that a trim makes useless, and the replicas that then cannot start.
+
+    Raises: Corrupt: a cursor is damaged. Unavailable.
+    """
+    useless, stranded = list[SnapshotId](), list[str]()
+    for replica, kept in (await _list(env, manifest)).items():
+        left = snapshots.usable(kept, trim_point)
+        lost = [one for one in snapshots.usable(kept, manifest.trim_point) if one not in left]
+        useless += [SnapshotId(replica=replica, seq=one.seq) for one in lost]
+        loses_a_start = bool(lost) or manifest.trim_point == 0
+        if not left or (loses_a_start and await _are_all_damaged(env, manifest, replica, left)):
+            stranded.append(replica)
+    return tuple(useless), tuple(stranded)
+
+
+async def _are_all_damaged(env: Environment, manifest: Manifest, replica: str, left: Kept) -> bool:
+    # A trim needs only the metadata, so it goes on if the snapshots are out of reach.
+    with suppress(Unavailable, InvalidRequest):
+        for one in left:
+            if await _is_intact(env, manifest, replica, one):
+                return False
+        # Their parts are also missing if a saver has replaced them meanwhile.
+        return (await _list(env, manifest)).get(replica, ())[:1] == left[:1]
+    return False
+
+
+async def verify_snapshots(
+    env: Environment, name: str, log_id: str
+) -> tuple[tuple[SnapshotId, ...], tuple[SnapshotId, ...]]:
+    """Read the snapshots that a replica could load, and return the intact and the damaged ones.
+
+    Raises: Corrupt: a replica cannot start. Unavailable, NotFound.
+    """
+    checked: dict[Snapshot, bool] = {}
+    for _ in range(REPLACED_TRIES):
+        # In this order, no saver has trimmed further than the lists allow.
+        manifest = await env.catalog.read(name, log_id=log_id)
+        listed = {
+            replica: snapshots.usable(kept, manifest.trim_point)
+            for replica, kept in (await _list(env, manifest)).items()
+        }
+        new = [
+            (replica, one) for replica, kept in listed.items() for one in kept if one not in checked
+        ]
+        for replica, one in new:
+            checked[one] = await _is_intact(env, manifest, replica, one)
+        # Damage counts only if its snapshot is listed afterwards, since a saver deletes the others.
+        if all(checked[one] for _, one in new):
+            return _verdict(manifest, listed, checked)
+    raise Unavailable(
+        f"log {name!r}: its snapshots are replaced faster than they can be verified; try again"
+    )
+
+
+def _verdict(
+    manifest: Manifest, listed: dict[str, Kept], is_intact: dict[Snapshot, bool]
+) -> tuple[tuple[SnapshotId, ...], tuple[SnapshotId, ...]]:
+    intact, damaged, stranded = list[SnapshotId](), list[SnapshotId](), list[str]()
+    for replica, kept in listed.items():
+        for one in kept:
+            (intact if is_intact[one] else damaged).append(SnapshotId(replica=replica, seq=one.seq))
+        if not snapshots.can_start(tuple(filter(is_intact.get, kept)), manifest.trim_point):
+            stranded.append(replica)
+    if stranded:
+        facts = [f"{one} is damaged" for one in damaged]
+        facts += [why_stranded(one, manifest.trim_point) for one in stranded]
+        cursor = snapshots.CURSOR_PREFIX + stranded[0]
+        raise Corrupt(
+            f"log {manifest.name!r}: {'; '.join(facts)}: {ADVICE}. If the replica is no longer "
+            f"used, run `woodpecker cursor delete {manifest.name} {cursor} --force`",
+            where=f"log {manifest.name!r}: the snapshots of replica {stranded[0]!r}",
+        )
+    return tuple(intact), tuple(damaged)
+
+
+def why_stranded(replica: str, trim_point: int) -> str:
+    """Return the clause that explains why a replica cannot start."""
+    return (
+        f"replica {replica!r} cannot start, because no intact snapshot covers the trimmed entries "
+        f"before seq {trim_point}"
+    )
+
+
+async def _is_intact(env: Environment, manifest: Manifest, replica: str, one: Snapshot) -> bool:
+    objects = LogObjects(env, manifest.name, manifest.log_id)
+    try:
+        await read_parts(objects, manifest.name, replica, one, lambda _: None)
+    except Corrupt:
+        return False
+    return True
+
+
+async def _list(env: Environment, manifest: Manifest) -> dict[str, Kept]:
+    return _listed(manifest, await list_cursors(env, manifest.name, manifest.log_id))
+
+
+def _listed(manifest: Manifest, cursors: Iterable[Cursor]) -> dict[str, Kept]:
+    found = {}
+    for cursor in cursors:
+        if (replica := cursor.name.removeprefix(snapshots.CURSOR_PREFIX)) != cursor.name:
+            # Other data belongs to an ordinary cursor, or to a newer version.
+            with suppress(Corrupt, InvalidRequest):
+                found[replica] = snapshots.still_valid(
+                    records.decode_snapshots(cursor.data), manifest.losses
+                )
+    return found
