@@ -15,6 +15,8 @@ import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
 
+from woodpecker.testing.servers.etcd import EtcdCluster
+
 pytestmark = pytest.mark.integration
 
 DOCTOR, CERTIFICATES, START, ADD_USER, REBALANCE = blocks("docs/guides/cluster.md", "sh")
@@ -148,3 +150,41 @@ def test_the_guides_from_an_empty_bucket_to_a_restore(seaweed, shell: Shell) -> 
     use_the_journals(cluster)
     scale(cluster)
     back_up_and_restore(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_protected_cluster_in_mode_quorum_loses_etcd(seaweed, shell: Shell, has_snapshot) -> None:
+    first, second, add_user, resume = blocks("docs/guides/lost-metadata.md", "sh")
+    shell.moves["10.0.0."] = f"127.{os.getpid() % 250 + 1}.11."
+    shell.use_bucket(seaweed)
+    cluster, machines, snapshot = Cluster(shell), (1, 2, 3), shell.directory / "snapshot"
+    with EtcdCluster(shell.directory / "etcd") as etcd:
+        shell.env["WOODPECKER_METADATA"] = f"etcd://{etcd.endpoints[0]}/wal"
+        shell.run(f"exec 2>&1\n{CERTIFICATES}")
+        for machine in machines:
+            cluster.install(machine)
+            cluster.start(machine)
+        cluster.run(ADD_USER)
+        etcd.save_snapshot(snapshot)
+        cluster.run("woodpecker cluster mode quorum --yes")
+        cluster.check_kafka_client()
+        for machine in machines:
+            cluster.end(machine, shell.kill)
+        etcd.restore_snapshot(snapshot) if has_snapshot else etcd.lose_data()
+
+        told = cluster.run(first, code=14)
+        assert "closed until its journals have answered" in told
+        for machine in machines:
+            cluster.start(machine)
+        assert cluster.run("woodpecker node list").count("logstore") == 3
+        cluster.run(second)
+        if not has_snapshot:
+            cluster.run(add_user)
+        cluster.check_kafka_client()
+        told = cluster.run(resume)
+        assert "3 members, mode quorum" in told and "paused" not in told
+        assert cluster.run("woodpecker consume orders 2>/dev/null") == "paid\npaid\n"
+        for machine in machines:
+            cluster.end(machine, shell.stop)

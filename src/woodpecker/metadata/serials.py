@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from woodpecker.codec.records import Serial, decode_serial, encode_serial
-from woodpecker.errors import Conflict
-from woodpecker.metadata.base import MetadataStore
+from woodpecker.errors import Conflict, Corrupt
+from woodpecker.metadata.base import MetadataStore, Record
 from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime
 
@@ -19,7 +19,15 @@ async def load_serial(store: MetadataStore, key: str) -> tuple[Serial, str | Non
     """Return a record and its version. An absent one has the number 0. Raises: Unavailable."""
     if (record := await store.get(key)) is None:
         return Serial(), None
-    return decode_serial(record.value, where=f"{store.url}#{key}"), record.version
+    return serial_in(record), record.version
+
+
+def serial_in(record: Record) -> Serial:
+    """Decode a record. A damaged one counts as 0, which looks old, so that a repair rewrites it."""
+    try:
+        return decode_serial(record.value, where=record.key)
+    except Corrupt:
+        return Serial()
 
 
 async def raise_serial(store: MetadataStore, runtime: Runtime, key: str, number: int) -> Serial:

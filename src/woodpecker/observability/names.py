@@ -455,7 +455,7 @@ class Span(Name):
 
 # These series exist at 0 from the start, because Prometheus' `increase` misses a series' first value.
 KNOWN_LABELS: dict[Counter, tuple[str, ...]] = {
-    Counter.BACKGROUND_ERRORS: ("archive", "bug", "log", "seal", "tick"),
+    Counter.BACKGROUND_ERRORS: ("archive", "bug", "log", "note", "seal", "tick"),
     Counter.KAFKA_TXN_ENDED: ("committed", "aborted", "timed_out", "fenced"),
     Counter.STREAM_TERM_CHANGES: ("opened", "released", "lost", "failed"),
     Counter.STREAM_TXN_ABORTED: ("producer", "owner"),

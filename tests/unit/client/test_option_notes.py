@@ -89,3 +89,13 @@ async def test_notes_follow_an_outage(monkeypatch, hangs):
         await asyncio.sleep(120 + RETRY_MS / 1000)
         await write(new, b"one")
         assert [(await recovered(client, name)).linger_ms for name in "ab"] == [1, 2]
+
+
+async def test_a_damaged_number_is_rewritten():
+    async with a_log() as (client, log):
+        await log.alter(linger_ms=1)
+        store = client.environment.catalog.store
+        (record,) = await store.list("meta/options/")
+        await store.put(record.key, b"damaged", expect=record.version)
+        await log.alter(linger_ms=2)
+        assert (await recovered(client)).linger_ms == 2

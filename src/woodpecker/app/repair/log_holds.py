@@ -16,7 +16,7 @@ from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.noting import noted_journals
 from woodpecker.codec import keys, notes
-from woodpecker.codec.records import Cursor, decode_serial
+from woodpecker.codec.records import Cursor
 from woodpecker.core.commands import RepairLog
 from woodpecker.core.manifest import Manifest, Member
 from woodpecker.core.membership import NodeRecord
@@ -30,7 +30,7 @@ from woodpecker.core.recovery_holds import (
 from woodpecker.errors import NotFound, Unavailable
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.serials import clear_serial, raise_serial
+from woodpecker.metadata.serials import clear_serial, raise_serial, serial_in
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 16
@@ -121,7 +121,7 @@ async def _announce(env: Environment, name: str) -> None:
 async def _announced(env: Environment) -> list[str]:
     found, start_after = list[str](), ""
     while page := await env.catalog.store.list(keys.HOLDS, start_after=start_after):
-        found += [one.key for one in page if decode_serial(one.value, where=one.key).number]
+        found += [one.key for one in page if serial_in(one).number]
         start_after = page[-1].key
     return [key.removeprefix(keys.HOLDS) for key in found]
 

@@ -53,9 +53,6 @@ def repair(
     Stop the programs that write logs first, and leave the LogStore nodes running. The command shows
     its plan before it changes anything, and can be interrupted and repeated.
     """
-    from woodpecker.app.client import allowing_lost_metadata
-    from woodpecker.app.repair.store import apply_repair, plan_repair
-
     session: Session = ctx.obj
     if not dry_run:
         session.writable()
@@ -65,7 +62,17 @@ def repair(
                 "--resume-retention repairs nothing: give it without the other flags"
             )
         _resume(session, resume_retention)
-        return
+    else:
+        _repair(
+            session, yes=yes, dry_run=dry_run, accept_loss=accept_loss, new_metadata=new_metadata
+        )
+
+
+def _repair(
+    session: Session, *, yes: bool, dry_run: bool, accept_loss: bool, new_metadata: bool
+) -> None:
+    from woodpecker.app.client import allowing_lost_metadata
+    from woodpecker.app.repair.store import apply_repair, plan_repair
 
     with allowing_lost_metadata():
         # A read-only client could not open a store whose SQLite file is missing.
@@ -84,6 +91,13 @@ def repair(
         _show(session, "Done", findings, known=plan.findings.unknown)
     if session.is_json:
         print_json({"applied": is_applied, **asdict(findings)})
+    elif findings.holds:
+        print(
+            "On hold:",
+            *(f"{one.text}\n      {one.command}" for one in findings.holds),
+            sep="\n  - ",
+            flush=True,
+        )
     if findings.problems:
         raise Corrupt(f"the store is not fully repaired: {findings.problems[0]}")
     if findings.changes and not is_applied:
@@ -112,7 +126,6 @@ def _show(session: Session, title: str, findings: Findings, *, known: list[str])
         ("The repair cannot know", [line for line in findings.unknown if line not in known]),
         ("Warnings", findings.warnings),
         ("Problems", findings.problems),
-        ("On hold", [f"{hold.text}  {hold.command}" for hold in findings.holds]),
     ):
         if lines:
             print(f"{heading}:", *lines, sep="\n  - ", flush=True)
