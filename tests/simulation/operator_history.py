@@ -31,9 +31,11 @@ from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access.users import without_user
 from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Roll
 from woodpecker.streaming.requests.retention import GetDefaultRetention, SetDefaultRetention
+from woodpecker.testing.internal.kafka_sim.client import Failed
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
 from woodpecker.testing.sim import places
 
@@ -361,7 +363,7 @@ if __name__ == "__main__":
     for number in range(first, first + count):
         try:
             run_seed(number)
-        except (AssertionError, TimeoutError, wp.WoodpeckerError):
+        except (AssertionError, TimeoutError, Refused, Failed, wp.WoodpeckerError):
             failed.append(number)
             traceback.print_exc(limit=-3)
     sys.exit(f"these seeds fail: {failed}" if failed else 0)

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 from tests.seeds import seeds
-from tests.simulation.operator_history import run_seed
+from tests.simulation.operator_history import live, run_seed
 
 from woodpecker.app.repair import log_holds, store
 from woodpecker.client import option_notes
@@ -41,6 +41,19 @@ MUTANTS = {
 @pytest.mark.parametrize("seed", seeds(3, slow=20))
 def test_a_random_history_survives_the_loss_of_its_metadata(seed):
     run_seed(seed)
+
+
+def test_a_log_in_mode_quorum_splits_while_a_trimmed_segment_awaits_its_removal():
+    async def scenario(history):
+        await history.create("a")
+        await asyncio.sleep(20)
+        await history.switch_mode()
+        await history.send("a")
+        await history.split("a")
+        assert len(history.town.leaders()) == 2
+        await history.check()
+
+    live(scenario)
 
 
 def search():

@@ -11,6 +11,7 @@ from functools import partial
 from woodpecker.client.continuation import create_continuation, is_unused_continuation
 from woodpecker.client.deletion import delete_log
 from woodpecker.client.environment import Environment
+from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.runtime.shared import TaskStopped, result_of
@@ -178,7 +179,10 @@ class Splitting:
             await self._seal()
 
     async def _seal(self) -> None:
-        await seal_log(self._env, self._leader.log.name, log_id=self._leader.log.log_id)
+        log = self._leader.log
+        # A trimmed segment is never sealed, and holds up the later ones until it is dropped.
+        await drop_trimmed(self._env, log.name, log_id=log.log_id)
+        await seal_log(self._env, log.name, log_id=log.log_id)
 
     # --- during the pause ---
 
