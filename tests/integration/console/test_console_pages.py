@@ -19,8 +19,10 @@ from tests.integration.cluster_kit import command
 from tests.integration.console.browser_kit import chromium, done, running, watched
 from tests.integration.console.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import Serving, up
+from tests.unit.client.test_replica import with_snapshots
 from tests.unit.schemas.kit import ORDER, Registry, serving
 
+import woodpecker as wp
 from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.messages import Message
 
@@ -114,6 +116,19 @@ def test_what_users_wrote_stays_text(browser: Browser, service: Serving) -> None
         page.goto(f"http://{service.http}/#/channels/orders/settings")
         expect(page.locator("main")).to_contain_text(HOSTILE[0], timeout=20_000)
         assert page.locator("main img").count() == 0
+
+
+def test_a_log_shows_its_snapshots(browser: Browser, service: Serving) -> None:
+    async def save() -> None:
+        async with wp.connect(service.argv[service.argv.index("--store") + 1]) as client:
+            await with_snapshots(await client.create_log("db"), 2)
+
+    done(save)
+    with watched(browser) as page:
+        _open(page, service, "logs/db")
+        rows = page.get_by_label("Snapshots").locator("tbody tr")
+        expect(rows).to_have_count(2)
+        expect(rows.first.locator("th, td")).to_contain_text(["state", "20", "stored", "70 B", ":"])
 
 
 def test_messages_by_keyboard(browser: Browser, service: Serving) -> None:

@@ -158,8 +158,8 @@ def test_a_script_trims_as_before_and_is_warned(cli):
     ("words", "answer", "asks", "start"),
     [
         ("21", "n", True, 10),
-        ("21", "y", True, 21),
-        ("21 --yes", "n", False, 21),
+        pytest.param("21", "y", True, 21, marks=pytest.mark.slow),
+        pytest.param("21 --yes", "n", False, 21, marks=pytest.mark.slow),
         ("20", "n", False, 20),
     ],
 )

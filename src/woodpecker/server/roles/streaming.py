@@ -125,9 +125,8 @@ class StreamingRole:
         settings, parts, runtime = self._settings, process.parts, process.runtime
         parts.push_async_callback(process.close_workers)
         network = self._network = MemoryNetwork(runtime)
-        listening = await _make_server(
-            settings.listen, runtime, settings.access, _window_of(settings)
-        )
+        window_bytes = _window_of(settings)
+        listening = await _make_server(settings.listen, runtime, settings.access, window_bytes)
         parts.push_async_callback(listening.close)
         store = await process.store()
         address = self._address = settings.advertise or listening.address
@@ -169,9 +168,8 @@ class StreamingRole:
         self.member = member
         url = store.environment.url
         _log.info("%s serves %s at %s", process.base.title, url, address)
-        if member.authorizer.is_open and not is_loopback(
-            parse_address(settings.listen, "--listen")[0]
-        ):
+        host, _ = parse_address(settings.listen, "--listen")
+        if member.authorizer.is_open and not is_loopback(host):
             _log.warning(OPEN, address)
         self._ready = Ready(
             role=_role(settings.roles),

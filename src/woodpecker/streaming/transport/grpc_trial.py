@@ -50,7 +50,7 @@ async def _tried_acceptor(runtime: Runtime) -> MakeServer:
     async def answer(_request: bytes, _context: object) -> bytes:
         return b""
 
-    server = grpc_acceptor.make_server([("grpc.so_reuseport", 0)], runtime)
+    server = grpc_acceptor.make_server((("grpc.so_reuseport", 0),), runtime)
     methods: Any = {"Call": grpc.unary_unary_rpc_method_handler(answer)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("trial", methods)])
     address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
