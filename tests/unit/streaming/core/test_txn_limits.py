@@ -10,7 +10,7 @@ from woodpecker.streaming.core.txn import coordinator as txn_coordinator
 from woodpecker.streaming.core.txn import participant as txn_participant
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import FRESH_US, UNVERIFIED, Verified
-from woodpecker.streaming.core.txn.records import Marker, Participant, TxnAdd, TxnEpoch
+from woodpecker.streaming.core.txn.records import Marker, Participant, TxnAdd, TxnDecision, TxnEpoch
 from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
 
@@ -73,6 +73,15 @@ def test_surplus_ids_are_forgotten_longest_idle_first_unless_they_are_unfinished
         register(fold, name)
     expired = txn_coordinator.expired_ids(fold.transactional_ids, fold.last_tick, ids_max=3)
     assert list(expired) == ["b", "c"]
+
+
+def test_an_id_whose_markers_are_missing_never_expires():
+    register(fold := a_fold(), "ending")
+    write(fold, TxnAdd(transactional_id="ending", participants=(Participant("p0", "a", 1),)))
+    write(fold, TxnDecision(transactional_id="ending", is_commit=True))
+    register(fold, "idle")
+    later_us = fold.last_tick + txn_coordinator.KEPT_US
+    assert list(txn_coordinator.expired_ids(fold.transactional_ids, later_us)) == ["idle"]
 
 
 def test_a_session_with_an_open_transaction_is_not_evicted():
