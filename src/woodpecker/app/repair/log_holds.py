@@ -66,6 +66,9 @@ class Journals:
         """Store the old manifest or the note of a log in a form that everybody refuses [C582]."""
         await _announce(self._env, log.name)
         closed = replace(log, awaited=self.expected, token=self._env.runtime.token())
+        if closed.open_segment is None:
+            # A note has no segments, so a trim within the first one lies beyond its end.
+            closed = replace(closed, trim_point=min(closed.trim_point, closed.next_seq))
         await catalog.change(log.name, RepairLog(stale=stored, manifest=closed))
 
     async def give_up(self) -> None:
