@@ -365,5 +365,6 @@ if __name__ == "__main__":
             run_seed(number)
         except (AssertionError, TimeoutError, Refused, Failed, wp.WoodpeckerError):
             failed.append(number)
+            sys.stderr.write(f"seed {number} fails:\n")
             traceback.print_exc(limit=-3)
     sys.exit(f"these seeds fail: {failed}" if failed else 0)

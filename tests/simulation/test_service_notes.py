@@ -194,6 +194,15 @@ async def a_topic_that_has_left_the_default(history):
     await recovers(history, snapshot)
 
 
+async def a_retention_that_only_the_journals_have(history):
+    await history.switch_mode()
+    await history.create("a", 1, retention_age_s=LONG_S // 2)
+    await history.wait()
+    snapshot = snapshot_of(history.town)
+    await history.keep_longer("a")
+    await recovers(history, snapshot)
+
+
 # --- stores of earlier releases ---
 
 
@@ -204,6 +213,17 @@ async def an_upgrade_after_a_split(history):
     await history.upgrade()
     await recovers(history, {})
     await history.check()
+
+
+async def an_upgrade_after_a_trim(history):
+    async with history.cluster.store() as store:
+        log = await store.create_log("trimmed", mode="quorum")
+        async with log.open_writer() as writer:
+            await writer.append_many([b"a", b"b"])
+        await log.trim(1)
+    await history.drop_notes(NOT_IN_0_3)
+    await history.upgrade()
+    await recovers(history, {})
 
 
 @pytest.mark.parametrize("lacking", [(), ("/checkpoints/",)])
@@ -266,9 +286,16 @@ MUTANTS = [
     ),
     (a_topic_that_has_left_the_default, (service, "keeping_age", lambda topic, _: topic)),
     (an_upgrade_after_a_split, ("woodpecker.cli.cluster.upgrade._write_notes", nothing)),
+    (a_retention_that_only_the_journals_have, (service, "_close_segments", nothing)),
     (fifty_repairs, (service, "examine_service", examine_once)),
 ]
-OTHERS = [lost_users, an_open_service_without_notes, a_damaged_note, a_default_without_notes]
+OTHERS = [
+    an_upgrade_after_a_trim,
+    lost_users,
+    an_open_service_without_notes,
+    a_damaged_note,
+    a_default_without_notes,
+]
 
 
 @pytest.mark.parametrize("scenario", [*dict(MUTANTS), *OTHERS])

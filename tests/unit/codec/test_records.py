@@ -34,6 +34,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     CatalogHead,
@@ -60,6 +61,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "origin": origins.decode_origin,
+    "ssettings": partial(stream_records.decode, type_=SettingsNote, where="record"),
     "sstamp": partial(stream_records.decode, type_=StampRecord, where="record"),
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "pchannel": partial(stream_records.decode, type_=PchannelRecord, where="record"),

@@ -14,9 +14,18 @@ from typing import TypeVar
 from woodpecker.app.repair.logins import plan_logins, secure_logins
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service_evidence import examine_service
-from woodpecker.app.repair.service_survey import Survey, is_nameless, survey_service
+from woodpecker.app.repair.service_survey import (
+    LOGS_AT_ONCE,
+    Survey,
+    is_nameless,
+    service_manifests,
+    survey_service,
+)
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
+from woodpecker.client.takeover import take_over
+from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import may_be_used
 from woodpecker.core.staleness import stale_error
 from woodpecker.errors import Conflict
@@ -102,6 +111,7 @@ async def repair_service(env: Environment, *, accept_loss: bool = False) -> Find
     if not await stamps.find_problem() and not (plan := await plan_service(env, ())).changes:
         return plan
     await _stop(env)
+    await _close_segments(env)
     survey = await survey_service(env)
     if survey.problems and not accept_loss:
         advice = "the service stays stopped. With --accept-loss, it resumes without those logs"
@@ -145,6 +155,16 @@ async def _stop(env: Environment) -> None:
     await stamps_of(env).stop_service(str(error))
     # Members may start before the repair has ended.
     await secure_logins(env)
+
+
+async def _close_segments(env: Environment) -> None:
+    """Make the last acknowledged entries readable, which journals hide until a takeover [C606]."""
+
+    async def close(log: Manifest) -> None:
+        if log.open_segment is not None and log.open_segment.kind is Kind.QUORUM:
+            await take_over(env, log.name, claim=log.claim, log_id=log.log_id)
+
+    await in_pool(close, list((await service_manifests(env)).values()), LOGS_AT_ONCE)
 
 
 async def _put(records: StreamRecords, key: codec.Key[R], record: R) -> None:

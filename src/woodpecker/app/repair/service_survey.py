@@ -80,7 +80,7 @@ class Survey:
 async def survey_service(env: Environment) -> Survey:
     """Fold every log of the service, and write nothing. Raises: Unavailable, InvalidRequest."""
     records = StreamRecords(env.catalog.store, env.runtime)
-    survey = Survey(manifests=await _manifests(env))
+    survey = Survey(manifests=await service_manifests(env))
     survey.pchannels = {n: one.record for n, one in (await records.all(codec.PCHANNELS)).items()}
     notes = notes_of(env)
     survey.noted = await notes.settings() or SettingsNote()
@@ -94,8 +94,10 @@ async def survey_service(env: Environment) -> Survey:
         except Unavailable as error:
             if (last := manifest.open_segment) is None or last.kind is not Kind.QUORUM:
                 raise
-            advice = "Start the members or LogStore nodes with their --dir, and repair again"
-            raise Unavailable(f"{error}. {advice}") from error
+            raise Unavailable(
+                f"{error}. Start the members or LogStore nodes with their --dir, and repair again. "
+                f"If their disks are lost, first run `woodpecker log recover {manifest.name} --accept-loss`"
+            ) from error
         except Corrupt as error:
             # An interrupted split or restore leaves a log without a checkpoint.
             if name in survey.pchannels or not is_unused_continuation(manifest):
@@ -120,7 +122,8 @@ async def _under(env: Environment, prefix: str) -> AsyncIterator[Manifest]:
         start_after = page[-1].key
 
 
-async def _manifests(env: Environment) -> dict[str, Manifest]:
+async def service_manifests(env: Environment) -> dict[str, Manifest]:
+    """Return the manifests of the service's logs, by the names of their pchannels."""
     # A user's log may have such a name too.
     return {
         one.name.removeprefix(log_of("")): one
