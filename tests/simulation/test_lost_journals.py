@@ -11,6 +11,7 @@ import pytest
 from woodpecker.app.repair import log_holds
 from woodpecker.app.repair.store import apply_repair, plan_repair
 from woodpecker.client.notes import write_note
+from woodpecker.client.noting import note_store
 from woodpecker.codec import notes
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Unavailable
@@ -245,5 +246,21 @@ def test_a_log_without_any_note_gets_the_entries_of_its_journals(modes):
         async with site.client() as client:
             log = await client.open_log(*await client.list_logs())
             assert [bytes(one.payload).decode() async for one in log.read()] == modes
+
+    play(story)
+
+
+def test_a_closed_log_keeps_a_trim_that_only_the_note_of_its_name_shows():
+    async def story(site):
+        await site.write("object", "quorum")
+        await (await site.operator.open_log("a")).trim(1)
+        await site.forget_new_notes("names|note-")
+        await note_store(site.operator.environment)
+        await site.stop_journals()
+        await site.put_back()
+        assert await site.repair() == ["journals"]
+        await site.start_journals()
+        assert await site.repair() == []
+        assert await site.read() == ("quorum", ["quorum"])
 
     play(story)

@@ -103,8 +103,8 @@ class LastBackup:
 class Serial:
     """A number in the metadata, with a token that is new for every write."""
 
-    number: int = 0
-    token: str = ""
+    number: int
+    token: str
 
 
 class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -28,14 +28,17 @@ class Pairing:
         objects: the store's URL, which tells the original from a copy that has the same notes.
     """
 
-    metadata: str = ""
-    objects: str = ""
+    metadata: str
+    objects: str
 
     @property
     def kind_and_prefix(self) -> tuple[str, str]:
         """The metadata's URL without its hosts, which may change after a real loss."""
         kind, _, rest = self.metadata.partition("://")
         return kind, rest.partition("/")[2]
+
+
+IN_STORE = Pairing(metadata="", objects="")
 
 
 def is_replaced(own: Generation, noted: Generation) -> bool:

@@ -212,8 +212,7 @@ def _import(manifest: Manifest | None, command: ImportLog) -> Answer:
 def _repair(manifest: Manifest | None, command: RepairLog) -> Answer:
     if manifest != command.stale:
         return Refusal(why=RefusalReason.STALE, detail="it was changed during the repair")
-    # A closed log may be known only from a note, which ends before its trim point.
-    if not command.manifest.awaits_journals and (fault := check(command.manifest)) is not None:
+    if (fault := check(command.manifest)) is not None:
         return Refusal(why=RefusalReason.BROKEN, detail=f"the repaired log is not sound: {fault}")
     return replace(command.manifest, graves=manifest.graves if manifest is not None else ())
 

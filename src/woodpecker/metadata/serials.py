@@ -14,11 +14,13 @@ from woodpecker.metadata.base import MetadataStore, Record
 from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime
 
+ABSENT = Serial(number=0, token="")
+
 
 async def load_serial(store: MetadataStore, key: str) -> tuple[Serial, str | None]:
     """Return a record and its version. An absent one has the number 0. Raises: Unavailable."""
     if (record := await store.get(key)) is None:
-        return Serial(), None
+        return ABSENT, None
     return serial_in(record), record.version
 
 
@@ -27,7 +29,7 @@ def serial_in(record: Record) -> Serial:
     try:
         return decode_serial(record.value, where=record.key)
     except Corrupt:
-        return Serial()
+        return ABSENT
 
 
 async def raise_serial(store: MetadataStore, runtime: Runtime, key: str, number: int) -> Serial:
@@ -53,4 +55,6 @@ async def clear_serial(store: MetadataStore, runtime: Runtime, key: str) -> None
     found, version = await load_serial(store, key)
     with suppress(Conflict):
         if found.number and version and not await store.remove(key, expect=version):
-            await store.put(key, encode_serial(Serial(token=runtime.token())), expect=version)
+            await store.put(
+                key, encode_serial(Serial(number=0, token=runtime.token())), expect=version
+            )

@@ -130,6 +130,10 @@ async def _unreached(env: Environment, base: Manifest, search: Search, found: In
 
 async def _with_notes(env: Environment, manifest: Manifest, search: Search) -> Manifest:
     """Bring a manifest up to date with the log's import, its last trim and its new storages."""
+    name_key = notes.name_prefix(manifest.name) + manifest.log_id
+    if manifest.awaits_journals and (first := await read_note(env, name_key)):
+        # Closing the log had to lower the trim point of this note.
+        manifest = replace(manifest, trim_point=max(manifest.trim_point, first.trim_point))
     for note in sorted(search.notes, key=lambda one: one.first_segment):
         if note.kind == notes.DELETED or (noted := await read_note(env, note.key)) is None:
             continue

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 from woodpecker.app.store.directory import OBJECTS_DIR, SQLITE_FILE
 from woodpecker.client.option_notes import BUCKET_S
 from woodpecker.codec import keys, records
-from woodpecker.core.pairing import Generation, Pairing, is_replaced
+from woodpecker.core.pairing import IN_STORE, Generation, Pairing, is_replaced
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
@@ -72,7 +72,7 @@ class PairingNotes:
             with suppress(NotFound, Corrupt):
                 found.append(records.decode_pairing((await self._objects.get(key))[0], where=key))
         if not found and await self._objects.head(keys.METADATA_MARKER):
-            return [Pairing()]
+            return [IN_STORE]
         return found
 
     async def describe(self) -> str:
@@ -121,4 +121,4 @@ def _pairing_of(objects: str, metadata: str) -> Pairing:
     beside = f"sqlite{objects.removeprefix('file').removesuffix(OBJECTS_DIR)}{SQLITE_FILE}"
     if metadata.startswith(("etcd:", "sqlite:")) and metadata not in (beside, unquote(beside)):
         return Pairing(metadata=metadata, objects=objects)
-    return Pairing()
+    return IN_STORE
