@@ -12,7 +12,7 @@ import dataclasses
 import sys
 from functools import partial
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 __all__ = ["dataclass"]
 
@@ -31,6 +31,8 @@ OPTIONS_FOR = {
     "__setstate__": {"frozen": True, "slots": True},
 }
 GENERATED_METHODS = {*OPTIONS_FOR, "__setattr__", "__delattr__"} - {"__doc__"}
+
+T = TypeVar("T")
 
 
 class _Deferred:
@@ -109,6 +111,17 @@ def _decorate(cls: type, **options: bool) -> type:
     for name in deferred:
         setattr(made, name, _Deferred(made, name))
     return made  # type: ignore[no-any-return]
+
+
+def reads_older_pickles(cls: type[T]) -> type[T]:
+    """Lets a frozen class with slots, which has gained fields at its end, load shorter pickles."""
+
+    def set_state(self: Any, state: list[object]) -> None:  # noqa: ANN401  a dataclass
+        for at, field in enumerate(dataclasses.fields(self)):
+            object.__setattr__(self, field.name, state[at] if at < len(state) else field.default)
+
+    cls.__setstate__ = set_state  # type: ignore[attr-defined]  # the decorator has added it
+    return cls
 
 
 if TYPE_CHECKING:

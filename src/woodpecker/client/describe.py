@@ -12,7 +12,7 @@ from woodpecker.client.snapshot_checks import SnapshotInfo, describe_snapshots
 from woodpecker.core.file_rules import UNIT_BYTES, padded
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Claim, Loss, Manifest, Options, Segment
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.lazy_dataclasses import dataclass, reads_older_pickles
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +30,7 @@ class CursorLag:
     lag: int
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
     """The state of a log, as returned by ``Log.describe``.

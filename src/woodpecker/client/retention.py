@@ -31,7 +31,7 @@ from woodpecker.errors import (
     OutOfRange,
     Unavailable,
 )
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.lazy_dataclasses import dataclass, reads_older_pickles
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
 from woodpecker.observability.visible import log_visibly
@@ -47,6 +47,7 @@ Ignoring = Callable[[str], bool] | None
 _log = logging.getLogger("woodpecker.background")
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrimReport:
     """What ``Log.trim`` removed, or would remove in a dry run.

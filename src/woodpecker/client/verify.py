@@ -28,7 +28,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.transitions import check
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.lazy_dataclasses import dataclass, reads_older_pickles
 from woodpecker.observability.names import Event, Span
 from woodpecker.runtime.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead
@@ -39,6 +39,7 @@ Progress = Callable[[int, int], None]
 """A callback that periodically receives the number of verified entries and the total."""
 
 
+@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyReport:
     """What ``Log.verify`` checked and found intact.

@@ -52,3 +52,10 @@ def test_an_interrupted_change_removes_nothing_unless_it_is_reported(option):
         )
         if failure := run(parse(steps)):
             pytest.fail(str(failure), pytrace=False)
+
+
+@pytest.mark.deep
+def test_delete_records_follows_the_policy_through_a_split_and_a_restore():
+    changes = "SetCompaction()", "AddPartition()", "Split()", "Restore()", "SetSize()"
+    steps = (f"{one}; Send(partition=-1); DeleteRecords(partition=-1)" for one in changes)
+    assert run(parse(f"Setup(); {'; '.join(steps)}; Read()")) is None

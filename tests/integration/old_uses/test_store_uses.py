@@ -1,6 +1,7 @@
 """Uses of stores, backups and the test broker end alike on an earlier release and on this code."""
 
 import json
+import pickle
 import subprocess
 import sys
 import time
@@ -56,6 +57,14 @@ with wp.blocking.connect(sys.argv[1], background=False) as client:
         objects.delete("doomed")
     except getattr(wp, sys.argv[2]):
         print("caught")
+"""
+PICKLED_REPORTS = """
+import pickle
+import woodpecker as wp
+
+with wp.blocking.connect("store") as client, open("reports", "wb") as file:
+    log = client.create_log("a")
+    pickle.dump([log.trim(0), log.verify(), log.describe()], file)
 """
 
 
@@ -178,3 +187,11 @@ async def test_a_handler_catches_a_deletion_that_the_bucket_refuses(env, error, 
             assert (await program.communicate(b"\n"))[0] == b"caught\n"
     finally:
         await proxy.stop()
+
+
+@as_on("c91a35ef")
+def test_pickled_reports_can_be_read(env, tmp_path):
+    python(env, "-c", PICKLED_REPORTS)
+    trimmed, verified, described = pickle.loads((tmp_path / "reports").read_bytes())
+    assert trimmed.stranded_replicas == verified.damaged_snapshots == described.snapshots == ()
+    assert "name='a'" in repr(described)

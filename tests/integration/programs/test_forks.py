@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from tests.integration.cluster_kit import dev_cluster
 from tests.processes import clean_env
-from tests.seeds import drawn
+from tests.tiers import first_in_ci
 
 from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
 
@@ -243,7 +243,7 @@ async def cluster(tmp_path_factory):
         yield found
 
 
-@pytest.mark.parametrize("threads", drawn(1, ["1", "4"]))
+@pytest.mark.parametrize("threads", first_in_ci(1, ["1", "4"]))
 def test_workers_of_workers_open_clients_of_any_kind(cluster, threads):
     node = cluster.nodes[0]
     places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
