@@ -16,7 +16,7 @@ from woodpecker.app.backup.last_good import withdraw_unusable
 from woodpecker.app.backup.restoring import Choices, restore_all
 from woodpecker.app.backup.sources import open_backup
 from woodpecker.app.backup.upkeep import mark_damage
-from woodpecker.codec import keys
+from woodpecker.codec import keys, notes
 from woodpecker.core import backup_catalog as rules
 from woodpecker.metadata.last_backup import load_last_backup
 from woodpecker.testing.faulty import Fault, Faults
@@ -123,6 +123,17 @@ async def test_a_log_that_vanishes_during_the_backup_is_named():
         assert await verdicts(here) == ["incomplete"]
 
 
+@on_virtual_time
+async def test_a_backup_that_lacks_a_forgotten_log_is_kept_but_not_good():
+    async with site() as here:
+        await here.append("log", 1)
+        await here.append("other", 1)
+        del here.source.inner._bucket.objects[keys.manifest("other")]
+        with pytest.raises(wp.Corrupt, match=r"log 'other'.*woodpecker repair"):
+            await here.back_up(is_full=True)
+        assert await verdicts(here) == ["incomplete"]
+
+
 @pytest.mark.parametrize("change", ["another URL", "rolled back", "a lost manifest"])
 @on_virtual_time
 async def test_a_copy_of_a_store_counts_as_another_store(change):
@@ -143,6 +154,8 @@ async def test_a_copy_of_a_store_counts_as_another_store(change):
             del objects[keys.manifest("other")]
             with pytest.raises(wp.Corrupt, match=r"log 'other' is in backup .* vanished"):
                 await here.back_up()
+            # Older versions left no note. With one, even a full backup knows what it lacks.
+            del objects[next(key for key in objects if notes.name_prefix("other") in key)]
         await here.back_up(is_full=True)
         last = await here.back_up()
         await backup.prune(here.place(), keep=1)

@@ -239,11 +239,15 @@ async def planning(client: Client) -> AsyncIterator[Plan]:
     async with AsyncExitStack() as stack:
         plan = Plan(client)
         await plan.choose(stack)
-        await _refuse_old_metadata(client.environment, plan.log_ids)
+        try:
+            await _check_metadata(client.environment, plan.log_ids)
+        except StaleMetadata as error:
+            # What the metadata does know is still worth saving, but the backup is not good.
+            plan.damage.append(error)
         yield plan
 
 
-async def _refuse_old_metadata(env: Environment, known: Container[str]) -> None:
+async def _check_metadata(env: Environment, known: Container[str]) -> None:
     """Check that the plan lacks no topic or log that the metadata has forgotten [C605]."""
     if not env.has_rights:
         return
