@@ -316,7 +316,14 @@ class Day:
 
     def check_nothing_needs_repair(self):
         found = self.shell.json("repair", "--yes")
-        assert found == {"applied": False, "changes": [], "unknown": [], "problems": []}
+        assert found == {
+            "applied": False,
+            "changes": [],
+            "unknown": [],
+            "problems": [],
+            "holds": [],
+            "warnings": [],
+        }
 
     def check_everything(self):
         for feature in self.features:
