@@ -85,8 +85,9 @@ class Site:
         """Return the kinds of the holds that remain."""
         env = self.operator.environment
         findings = await apply_repair(env, await plan_repair(env, **options))
-        assert bool(findings.problems) == bool(findings.holds), findings
-        return [hold.kind for hold in findings.holds]
+        kinds = [hold.kind for hold in findings.holds]
+        assert bool(findings.problems) == ("journals" in kinds), findings
+        return kinds
 
     async def read(self):
         async with self.client() as client:
@@ -239,10 +240,10 @@ def test_a_log_without_any_note_gets_the_entries_of_its_journals(modes):
         await site.stop_journals()
         await site.forget_new_notes("note-|names|journals")
         await site.put_back()
-        # Only a segment that journals have sealed shows that there are any.
-        assert await site.repair() == ["journals"] * (modes[0] == "quorum")
+        # Until it can be read, it may also be the log of a service that had users.
+        assert await site.repair() == ["journals", "logins"]
         await site.start_journals()
-        assert await site.repair() == []
+        assert await site.repair() == ["logins"]
         async with site.client() as client:
             log = await client.open_log(*await client.list_logs())
             assert [bytes(one.payload).decode() async for one in log.read()] == modes
@@ -262,5 +263,21 @@ def test_a_closed_log_keeps_a_trim_that_only_the_note_of_its_name_shows():
         await site.start_journals()
         assert await site.repair() == []
         assert await site.read() == ("quorum", ["quorum"])
+
+    play(story)
+
+
+def test_a_snapshot_of_a_log_without_any_note_waits_for_the_journals_that_it_lists():
+    async def story(site):
+        await site.write("object")
+        old = await site.world.records.list("meta/")
+        await site.write("object", "quorum")
+        await site.stop_journals()
+        await site.forget_new_notes("note-|names|journals")
+        await site.put_back(old)
+        assert await site.repair() == ["journals"]
+        await site.start_journals()
+        assert await site.repair() == []
+        assert await site.read() == ("quorum", ["object", "object", "quorum"])
 
     play(story)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from itertools import count
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.notes import complete_anchor, write_note
@@ -17,7 +18,7 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 8
-RETRY_MS = 10_000.0
+RETRY_MS, RETRY_LIMIT_MS = 10_000.0, 600_000.0
 
 
 async def note_store(env: Environment) -> None:
@@ -63,11 +64,11 @@ async def note_journals(env: Environment) -> None:
 
 async def note_journals_patiently(env: Environment) -> None:
     """Note the journals as soon as the stores allow it."""
-    while True:
+    for attempt in count(1):
         with suppress(WoodpeckerError):
             await note_journals(env)
             return
-        await env.runtime.sleep_ms(RETRY_MS)
+        await env.runtime.sleep_ms(min(RETRY_MS * attempt**2, RETRY_LIMIT_MS))
 
 
 async def try_to_note_journals(env: Environment) -> None:

@@ -704,6 +704,8 @@ async def test_only_storages_that_a_log_names_are_read_from_and_asking_is_cheap(
         await cell.settle()
         get = cell.keepers["n1"].get_object
         key = keys.sealed(log.log_id, 0, 1, "0" * 32)
+        # At its start, the node has listed the journals in order to note them.
+        cell.metadata.requests.remove(("list", keys.NODES))
         for _ in range(10):
             with pytest.raises(InvalidRequest, match="no log of this store"):
                 await get("s3://elsewhere/x", key, 0, None)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
 from woodpecker.app.repair.adopting import (
     is_current,
 )
-from woodpecker.app.repair.inventory import take_inventory
 from woodpecker.app.repair.log_holds import Journals
 from woodpecker.app.repair.report import Findings
 from woodpecker.client.environment import Environment
@@ -20,7 +18,7 @@ from woodpecker.codec.endmark import is_mark_size
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Options
 from woodpecker.core.staleness import StaleMetadata, is_reservation, known_ids
-from woodpecker.errors import Corrupt, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 8
@@ -80,7 +78,7 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
             )
         elif log_id in with_data:
             guess = _guess(env, log_id, noted, with_data[log_id])
-            if noted is None and (journals.expected or await _ends_elsewhere(env, guess)):
+            if noted is None and journals.are_possible:
                 guess = replace(guess, awaited=journals.expected)
             old.append(OldLog(guess, is_new=True))
     is_old = bool(old) or not await is_current(env)
@@ -109,8 +107,11 @@ class _Checks:
     async def is_stale(self, manifest: Manifest, note: str = "") -> bool:
         """Check a stored manifest, or the one from the ``note`` of a name that the metadata lacks."""
         try:
+            is_unknown = await self._journals.may_hold_unnoted(manifest)
             search = await self._env.staleness.check_log(
-                manifest, is_thorough=True, asks_journals=manifest.log_id in self._on_nodes
+                manifest,
+                is_thorough=True,
+                asks_journals=is_unknown or manifest.log_id in self._on_nodes,
             )
             if note:
                 await self._env.staleness.check_noted(note)
@@ -124,7 +125,9 @@ class _Checks:
             self._cannot_check(manifest)
         elif manifest.deleting or any(one.kind == notes.DELETED for one in search.notes):
             return False
-        elif search.has_journals and self._journals.missing(manifest, search.answered):
+        elif (search.has_journals or is_unknown) and self._journals.missing(
+            manifest, search.answered
+        ):
             is_refused = bool(note) or search.may_have_switched
             self._unanswered.append((OldLog(manifest, is_new=bool(note)), is_refused))
         return False
@@ -163,21 +166,6 @@ async def _without_losers(env: Environment, logs: list[OldLog]) -> list[OldLog]:
         for one in logs
         if one.manifest.name not in claimed or not await is_placeholder(env, one.manifest)
     ]
-
-
-async def _ends_elsewhere(env: Environment, guess: Manifest) -> bool:
-    """Whether the last segment of a log without notes may have come from journals.
-
-    Mode ``object`` would have left an end mark, and mode ``file`` pads its blocks.
-    """
-    last = None
-    # The log's plan reports damage, which must not keep the other logs from their repair.
-    with suppress(Corrupt):
-        last = max((await take_inventory(env, guess)).copies, key=lambda one: one.id, default=None)
-    if last is None or last.kind is not Kind.OBJECT or guess.options.mode is Kind.FILE:
-        return False
-    pages = env.places.objects("").list(keys.segment_prefix(guess.log_id, last.id))
-    return not [info async for page in pages for info in page]
 
 
 def _guess(env: Environment, log_id: str, noted: Manifest | None, name_on_nodes: str) -> Manifest:

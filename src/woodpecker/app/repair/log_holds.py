@@ -14,10 +14,12 @@ from functools import partial
 
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
+from woodpecker.client.evidence import keeper_of
 from woodpecker.client.noting import noted_journals
 from woodpecker.codec import keys, notes
 from woodpecker.codec.records import Cursor
 from woodpecker.core.commands import RepairLog
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Member
 from woodpecker.core.membership import NodeRecord
 from woodpecker.core.recovery_holds import (
@@ -54,6 +56,19 @@ class Journals:
         noted = await noted_journals(env)
         stored = await NodeRecords(env.catalog.store, env.runtime).all()
         return cls(env, noted, [one.record for one in stored])
+
+    @property
+    def are_possible(self) -> bool:
+        """Whether the store may have had journals. SQLite serves one machine, and so no cluster."""
+        is_local = self._env.catalog.store.url.startswith("sqlite:")
+        return bool(self.expected) or not (
+            is_local or keeper_of(self._env, Kind.QUORUM, "") is None
+        )
+
+    async def may_hold_unnoted(self, log: Manifest) -> bool:
+        """Whether version 0.3.0, which wrote no notes, may have moved a log to the known journals."""
+        key = notes.name_prefix(log.name) + log.log_id
+        return len(self.expected) > 1 and await self._env.places.objects("").head(key) is None
 
     def missing(self, log: Manifest, answered: Collection[str]) -> str:
         """Name those that may hide entries of a log, or return ""."""
@@ -138,7 +153,7 @@ async def _hold_on(env: Environment, name: str) -> RecoveryHold | None:
         text = (
             f"Log {name!r} is closed until its journals have answered. Start "
             f"{who or 'all members or LogStore nodes'} with their --dir, and repair again. If "
-            "their disks are lost, add --accept-loss."
+            "their disks are lost, or there were none, add --accept-loss."
         )
         return RecoveryHold(kind="journals", log=name, text=text, command="woodpecker repair --yes")
     if (await cursors_of(env).load(log.log_id, CURSOR)).cursor is None:

@@ -94,9 +94,11 @@ async def _check_journals(
 ) -> list[str]:
     """Return what is given up with the journals that have not answered. Raises: JournalsMissing."""
     is_on_nodes = any(one.kind is Kind.QUORUM for one in found.copies)
-    if not (search.has_journals or old.awaits_journals or is_on_nodes):
+    journals = await Journals.load(env)
+    has_journals = search.has_journals or old.awaits_journals or is_on_nodes
+    if not (has_journals or await journals.may_hold_unnoted(old)):
         return []
-    missing = (await Journals.load(env)).missing(old, found.answered)
+    missing = journals.missing(old, found.answered)
     if not (missing or found.silent):
         return []
     where = missing or f"the journal of {', '.join(found.silent)}"

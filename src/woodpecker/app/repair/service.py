@@ -93,10 +93,16 @@ async def plan_service(env: Environment, repaired: Collection[str]) -> Findings:
     return findings
 
 
-async def stop_service(env: Environment, repaired: Collection[str]) -> None:
-    """Stop the service if it is old, or uses any of these logs, whose repair would hide that."""
+async def stop_service(
+    env: Environment, repaired: Collection[str], *, may_use: bool = False
+) -> None:
+    """Stop the service if it is old, or uses any of these logs, whose repair would hide that.
+
+    Args:
+        may_use: one of them has no name and cannot be read yet, so it may be the service's.
+    """
     is_used = any([may_be_used(name) or await is_nameless(env, name) for name in repaired])
-    if is_used or await stamps_of(env).find_problem():
+    if is_used or may_use or await stamps_of(env).find_problem():
         await _stop(env)
 
 

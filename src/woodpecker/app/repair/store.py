@@ -109,7 +109,8 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     findings = Findings(warnings=plan.findings.warnings)
     # The store may have changed while the operator was reading the plan.
     logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
-    await stop_service(env, [log.manifest.name for log in logs])
+    may_use = any(log.is_new and log.manifest.awaits_journals for log in logs)
+    await stop_service(env, [log.manifest.name for log in logs], may_use=may_use)
     if logs or plan.findings.changes:
         for manifest in await all_manifests(env):
             await pause_retention(env, manifest)
