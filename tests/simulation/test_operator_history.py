@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 from tests.seeds import seeds
@@ -11,7 +10,7 @@ from tests.simulation.operator_history import live, run_seed
 
 from woodpecker.app.repair import log_holds, store
 from woodpecker.client import option_notes
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.errors import Corrupt
 from woodpecker.streaming.metadata import access
 
 MOST_SEEDS = 60
@@ -24,7 +23,8 @@ def nothing(*_):
 # Each has the failures that it must cause, and its mutations.
 MUTANTS = {
     "a repair does not wait for journals": (
-        "used twice|differs|other topics|lost entries",
+        # The repair reports success, although the log lacks entries that its journals then show.
+        "the journal of a LogStore node shows|used twice|differs",
         [(log_holds, "missing_journals", lambda *_, **__: "")],
     ),
     "lost rules count as open": (
@@ -58,9 +58,7 @@ def test_a_log_in_mode_quorum_splits_while_a_trimmed_segment_awaits_its_removal(
 
 def search():
     for seed in range(MOST_SEEDS):
-        # A log that is refused fails the test too, but a mutant must be shown to do real harm.
-        with suppress(StaleMetadata):
-            run_seed(seed)
+        run_seed(seed)
 
 
 @pytest.mark.slow
@@ -70,5 +68,5 @@ def test_a_mutant_is_caught(name, monkeypatch):
     failure, mutations = MUTANTS[name]
     for mutation in mutations:
         monkeypatch.setattr(*mutation)
-    with pytest.raises(AssertionError, match=failure):
+    with pytest.raises((AssertionError, Corrupt), match=failure):
         search()
