@@ -84,7 +84,7 @@ class Site:
     async def repair(self, **options):
         """Return the kinds of the holds that remain."""
         env = self.operator.environment
-        findings = await apply_repair(env, await plan_repair(env, **options))
+        self.findings = findings = await apply_repair(env, await plan_repair(env, **options))
         kinds = [hold.kind for hold in findings.holds]
         assert bool(findings.problems) == ("journals" in kinds), findings
         return kinds
@@ -174,6 +174,8 @@ def test_dead_journals_are_given_up_only_after_they_could_have_started():
         async with site.client() as client:
             (loss,) = (await client.environment.catalog.read("a")).losses
         assert "n1, n2, n3" in loss.reason
+        [warning] = site.findings.warnings
+        assert re.search(r"may lose acknowledged entries.* n1, n2, n3", warning)
 
     play(story)
 

@@ -18,4 +18,6 @@ FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = (
 
 async def find_holds(env: Environment) -> list[RecoveryHold]:
     """Return the holds that are in force, and write nothing. Raises: Unavailable, Corrupt."""
-    return [hold for find in FINDERS for hold in await find(env)]
+    holds = [hold for find in FINDERS for hold in await find(env)]
+    # Those that keep clients out come first.
+    return sorted(holds, key=lambda hold: hold.kind == "retention")

@@ -107,7 +107,9 @@ async def _check_journals(
         # Journals cannot start without metadata, so their silence says nothing yet.
         raise JournalsMissing(f"{text}. Start them after this repair, and then repair again")
     if not accept_loss:
-        raise JournalsMissing(f"{text}. Start them, or go on without them with --accept-loss")
+        raise JournalsMissing(
+            f"{text}. Start them, and repair again. Add --accept-loss only if their disks are lost"
+        )
     return [text]
 
 

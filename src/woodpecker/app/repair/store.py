@@ -106,7 +106,7 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     """Repair the store, and report what was done. It can be cancelled and repeated [L42]."""
     if env.read_only:
         raise InvalidRequest("this client was opened read_only=True: nothing can be repaired")
-    findings = Findings(warnings=plan.findings.warnings)
+    findings = Findings(warnings=await check_endpoints(env))
     # The store may have changed while the operator was reading the plan.
     logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
     may_use = any(log.is_new and log.manifest.awaits_journals for log in logs)
@@ -151,7 +151,12 @@ async def _plan_one(env: Environment, log: OldLog, *, accept_loss: bool) -> Find
         return Findings(changes=[] if is_closed else [text], problems=[str(error)])
     except WoodpeckerError as error:
         return Findings(problems=[str(error)])
-    return Findings(changes=[_describe(log, plan)], unknown=plan.given_up)
+    return _with_losses(_describe(log, plan), plan)
+
+
+def _with_losses(change: str, plan: LogPlan) -> Findings:
+    warnings = [f"--accept-loss may lose acknowledged entries: {one}" for one in plan.given_up]
+    return Findings(changes=[change], unknown=plan.given_up, warnings=warnings)
 
 
 def _describe(log: OldLog, plan: LogPlan) -> str:
@@ -201,7 +206,7 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
     await drop_trimmed(env, new.name, log_id=new.log_id)
     await seal_log(env, new.name, log_id=new.log_id)
     text = f"log {new.name!r} begins at seq {new.trim_point}, and its next seq is {new.next_seq}"
-    return Findings(changes=[text], unknown=plan.given_up)
+    return _with_losses(text, plan)
 
 
 async def _bury(env: Environment, catalog: Catalog, old: Manifest) -> Manifest:

@@ -59,7 +59,8 @@ def repair(
     if resume_retention:
         if dry_run or accept_loss or new_metadata:
             raise InvalidRequest(
-                "--resume-retention repairs nothing: give it without the other flags"
+                "--resume-retention repairs nothing: give it without the other flags. "
+                "`woodpecker status` shows what it would resume"
             )
         _resume(session, resume_retention)
     else:
@@ -82,13 +83,13 @@ def _repair(
             ),
             reads=bool(session.config["read_only"]),
         )
-    findings, is_applied = plan.findings, False
-    _show(session, "Plan", findings, known=[])
+    findings, is_applied, shown = plan.findings, False, set[str]()
+    _show(session, "Plan", findings, shown)
     if findings.changes and not dry_run and (yes or _is_confirmed(session)):
         with allowing_lost_metadata():
             findings = session.with_client(lambda client: apply_repair(client.environment, plan))
         is_applied = True
-        _show(session, "Done", findings, known=plan.findings.unknown)
+        _show(session, "Done", findings, shown)
     if session.is_json:
         print_json({"applied": is_applied, **asdict(findings)})
     elif findings.holds:
@@ -116,16 +117,18 @@ def _is_confirmed(session: Session) -> bool:
     return sys.stdin.isatty() and not session.is_json and typer.confirm("Carry out this plan?")
 
 
-def _show(session: Session, title: str, findings: Findings, *, known: list[str]) -> None:
+def _show(session: Session, title: str, findings: Findings, shown: set[str]) -> None:
+    """Print the findings. What the repair cannot know or do is printed only once."""
     if session.is_json:
         return
     if not (findings.changes or findings.problems):
         print("The metadata matches the data, so there is nothing to repair.")
     for heading, lines in (
         (title, findings.changes),
-        ("The repair cannot know", [line for line in findings.unknown if line not in known]),
+        ("The repair cannot know", [line for line in findings.unknown if line not in shown]),
         ("Warnings", findings.warnings),
-        ("Problems", findings.problems),
+        ("Problems", [line for line in findings.problems if line not in shown]),
     ):
         if lines:
             print(f"{heading}:", *lines, sep="\n  - ", flush=True)
+    shown.update(findings.unknown, findings.problems)

@@ -53,7 +53,7 @@ from woodpecker.streaming.settings import DEFAULTS
 AUTO = "auto"
 LOST = (
     "another process has taken its name, for example with a copy of its --dir, or a machine or the "
-    "metadata was restored from a snapshot"
+    "metadata was restored from a snapshot. If it was the metadata, run `woodpecker repair`"
 )
 
 
