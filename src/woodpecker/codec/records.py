@@ -168,7 +168,7 @@ def encode_manifest(value: Manifest) -> bytes:
     plain = msgspec.to_builtins(value)
     plain["register"] = _pack_register(value.register)
     plain["anchor"]["register"] = _pack_register(value.anchor.register)
-    if not value.awaits_journals:
+    if value.awaited is None:
         del plain["awaited"]
     return encode("manifest", plain, MAX_RECORD_BYTES, format_number=_manifest_format(value))
 
