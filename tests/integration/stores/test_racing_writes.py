@@ -17,6 +17,8 @@ from woodpecker.testing.servers.fault_proxy import FaultProxy, answer_error
 
 CREATE, SWAP = "If-None-Match", "If-Match"
 GAP_S = 0.2
+# On a busy machine, a write that has timed out could land after the cleanup.
+PATIENT = "&first_timeout_ms=60000"
 
 
 class Gateway(FaultProxy):
@@ -25,8 +27,8 @@ class Gateway(FaultProxy):
     def __init__(self, seaweed):
         super().__init__(seaweed.endpoint)
         self.careless, self.prefix = "", uuid.uuid4().hex
-        self.url = f"s3://bucket/{self.prefix}?endpoint={self.endpoint}"
-        self.behind = open_objects(seaweed.url(prefix=self.prefix))
+        self.url = f"s3://bucket/{self.prefix}?endpoint={self.endpoint}{PATIENT}"
+        self.behind = open_objects(seaweed.url(prefix=self.prefix) + PATIENT)
 
     async def _forward(self, request, body):
         if self.careless not in request.headers:
