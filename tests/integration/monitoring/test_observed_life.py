@@ -152,8 +152,9 @@ async def test_every_name_is_reported_sooner_or_later(tmp_path, monkeypatch):
     rare = {Event.WRITER_FAILED, Event.BACKGROUND_FAILED, Counter.BACKGROUND_ERRORS}
     rare |= {Event.NODE_STOPPED, Event.NODE_LOST}  # of LogStore nodes whose disks fail
     names = {name for family in FAMILIES for name in family}
-    # The unit tests of the streaming node, of transactions and of pauses look for the others.
-    of_logs = {name for name in names if not name.startswith(("stream_", "kafka_", "event_loop_"))}
+    # The unit tests of the streaming node, transactions, gRPC and pauses look for the others.
+    others = ("stream_", "kafka_", "grpc_", "event_loop_")
+    of_logs = {name for name in names if not name.startswith(others)}
     assert of_logs - seen.seen == rare
 
 

@@ -57,8 +57,8 @@ async def test_a_server_that_ignores_conditions_is_refused_at_once(tmp_path):
 async def test_the_probe_runs_once_per_connection_not_per_log(proxy):
     async with wp.connect(bucket(proxy.endpoint, "once"), background=False) as client:
         connected = proxy.methods["PUT"]
-        # The last two are the store's marker, here and in the metadata.
-        assert connected == PROBES + CREATE_RACES + SWAP_RACES + 2
+        # The last three are the store's marker, its copy in the metadata, and the note of where that is.
+        assert connected == PROBES + CREATE_RACES + SWAP_RACES + 3
         for number in range(5):
             await client.create_log(f"log-{number}")
         created = connected + 5 * 2  # a manifest, and a note of the name
