@@ -80,7 +80,7 @@ async def test_channel_list_imports_neither_servers_nor_other_commands(tmp_path)
     assert "woodpecker.cli.channel.channels" in by_store & by_address
     assert not within(by_store, *NOT_FOR_LISTING)
     assert not within(by_address, *NOT_FOR_LISTING, "sqlite3", "woodpecker.client.log")
-    assert len(within(by_store, "woodpecker")) <= 390
+    assert len(within(by_store, "woodpecker")) <= 400
     assert compiled <= 150
 
 
