@@ -563,6 +563,7 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
+    # These two are new in 0.5.0, and commit 26e60957 wrote them.
     Golden(
         file="stream-settings.v1.json",
         make=lambda: stream_records.encode(SETTINGS, nonce="0" * 32),
@@ -658,6 +659,7 @@ JSON = [
     Golden(
         file="snapshots.v1.json", make=lambda: records.encode_snapshots(SNAPSHOTS), value=SNAPSHOTS
     ),
+    # These three are new in 0.5.0, and commit 46d6cb33 wrote them.
     Golden(
         file="manifest-closed.v4.json", make=lambda: records.encode_manifest(CLOSED), value=CLOSED
     ),
