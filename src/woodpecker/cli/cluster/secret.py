@@ -87,7 +87,10 @@ def open_service(ctx: typer.Context) -> None:
 
     async def work(client: Client) -> None:
         from woodpecker.app.streaming import access_of
+        from woodpecker.streaming.metadata.stamps import stamps_of
 
+        # Old metadata may look open, while the members go by the note and stay closed.
+        await stamps_of(client.environment).require_current()
         access = access_of(client)
         if not (await access.load()).is_open:
             await access.reopen()
