@@ -19,6 +19,7 @@ from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
 from woodpecker.kafka.request_shares import RequestShares
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.stalled_producers import StalledProducers
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -30,14 +31,7 @@ CLOSE_WAIT_MS = 2_000.0
 IDLE_MS = 600_000
 IDLE_CHECK_MS = 5_000
 HEALTH_CHECK_MS = 1_000
-# If the member that coordinated its group has died, librdkafka waits after AddOffsetsToTxn until one
-# of its connections changes state (its issue 5511). Closing this one makes it look for the new
-# coordinator. It waits in the same way after three lookups that found none. Other clients just
-# reconnect.
-OFFSETS_IDLE_MS = 10_000
-# Just after a member has left, such a wait is likely, and is ended sooner [C422]. librdkafka looks
-# at most once a second, so closing the connection even earlier would waste the only chance.
-DEPARTURE_MS, DEPARTURE_IDLE_MS, DEPARTURE_CHECK_MS = 15_000, 1_500, 500
+STALL_CHECK_MS = 500
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -193,23 +187,24 @@ class KafkaServer:
 
         Counting rounds instead of reading a clock keeps that cost out of each request.
         """
-        passed_ms = 0
+        now_ms = self._runtime.monotonic_ms
+        passed_ms, stalls = 0, StalledProducers(now_ms())
         while True:
-            await self._runtime.sleep_ms(DEPARTURE_CHECK_MS)
-            passed_ms += DEPARTURE_CHECK_MS
+            await self._runtime.sleep_ms(STALL_CHECK_MS)
+            passed_ms += STALL_CHECK_MS
             since_ms = self._context.since_departure_ms()
-            if passed_ms < IDLE_CHECK_MS and since_ms >= DEPARTURE_MS:
+            if passed_ms < IDLE_CHECK_MS and not stalls.are_likely(now_ms(), since_ms):
                 continue
-            is_likely = DEPARTURE_IDLE_MS <= since_ms < DEPARTURE_MS
-            stall_ms = DEPARTURE_IDLE_MS if is_likely else OFFSETS_IDLE_MS
-            recent_ms = self._runtime.monotonic_ms() - DEPARTURE_MS
             for connection in list(self._connections):
                 connection.look_after()
-                session = connection.session
-                may_stall = session.has_added_offsets or session.lacks_coordinator
-                # A producer that looked for its coordinator may have dropped the marked connection.
-                may_stall = may_stall or (is_likely and session.txn_lookup_ms > recent_ms)
-                if connection.count_idle(passed_ms) > (stall_ms if may_stall else IDLE_MS):
+            idle_ms = {one: one.count_idle(passed_ms) for one in self._connections}
+            stalled, ordinary = stalls.to_close(idle_ms, now_ms(), since_ms)
+            for connection in stalled + [one for one, ms in idle_ms.items() if ms > IDLE_MS]:
+                connection.abort()
+            for connection in ordinary:
+                brokers = await self._context.brokers.all(connection.session.listener)
+                # The client may have sent a request in the meantime.
+                if len(brokers) > 1 and connection.count_idle(0):
                     connection.abort()
             passed_ms = 0
 

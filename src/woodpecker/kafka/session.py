@@ -47,6 +47,7 @@ class KafkaConnectionState:
         producers: What the back end remembers about this connection.
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
+        has_new_producer: Whether a transactional producer has got its first epoch through it.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
         lacks_coordinator: Whether the last FindCoordinator for a group found none available.
         txn_lookup_ms: When it last asked for the coordinator of a transactional id.
@@ -84,6 +85,7 @@ class KafkaConnectionState:
     certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
+    has_new_producer: bool = False
     has_added_offsets: bool = False
     lacks_coordinator: bool = False
     txn_lookup_ms: float = float("-inf")

@@ -6,13 +6,14 @@ import asyncio
 import socket
 
 import pytest
-from tests.unit.kafka.service_kit import a_service, bare_connection, batch, produce_request
+from tests.unit.kafka.service_kit import Wire, a_service, bare_connection, batch, produce_request
 from tests.unit.kafka.txn_kit import ID, a_cluster, a_producer, state_of
 
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest, OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.deep
@@ -95,6 +96,52 @@ async def test_a_producer_that_looks_for_its_coordinator_after_a_departure_is_wo
         looking.send(FindCoordinatorRequest(key=ID, key_type=1))
         await cluster.runtime.sleep_ms(20_000)
         assert (looking.is_closed, other.is_closed) == (has_left, False)
+
+
+async def unused(server, client="test"):
+    wire = Wire(server.connect(""), client)
+    await wire.ask(ApiVersionsRequest())
+    return wire
+
+
+@on_virtual_time
+async def test_after_a_start_a_producer_loses_only_the_connection_to_its_coordinator():
+    async with a_service() as service:
+        ordinary, stranger = await unused(service.server), await unused(service.server, "other")
+        for _ in range(3):
+            await ordinary.ask(FindCoordinatorRequest(key=ID, key_type=1))
+            to_coordinator = await unused(service.server)
+            await service.runtime.sleep_ms(3_000)
+            assert to_coordinator.is_closed
+        assert not (ordinary.is_closed or stranger.is_closed)
+
+
+@on_virtual_time
+async def test_the_last_broker_leaves_a_producer_its_ordinary_connection():
+    async with a_cluster() as cluster:
+        await cluster.runtime.sleep_ms(MINUTE_MS)
+        for name in ("n1", "n2", "n3"):
+            await cluster.kill(name)
+        staying = [await cluster.leading(name) for name in ("p1", "p2", "p3")][-1]
+        ordinary, to_coordinator = staying.connect(), await unused(staying.server)
+        await ordinary.ask(FindCoordinatorRequest(key=ID, key_type=1))
+        await cluster.runtime.sleep_ms(20_000)
+        assert (to_coordinator.is_closed, ordinary.is_closed) == (True, False)
+
+
+@on_virtual_time
+async def test_a_stalled_producer_is_woken_repeatedly_but_not_forever():
+    async with a_cluster() as cluster:
+        await cluster.runtime.sleep_ms(MINUTE_MS)
+        assert not await (await a_producer(cluster)).add_group()
+        await cluster.runtime.sleep_ms(16_000)
+        closed = []
+        for _ in range(6):
+            wire = await unused(cluster.brokers["n0"].server)
+            await cluster.runtime.sleep_ms(16_000)
+            closed.append(wire.is_closed)
+        assert closed[:2] == [True, True]
+        assert not closed[-1]
 
 
 @on_virtual_time

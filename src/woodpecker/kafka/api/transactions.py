@@ -115,6 +115,7 @@ async def init_producer_id(
     except KafkaRefusal as refused:
         error = txn_error_of(context, name, refused, INIT_FENCED_VERSION)
         return InitProducerIdResponse(error_code=error)
+    context.session.has_new_producer |= who.producer < 0
     return InitProducerIdResponse(producer_id=producer, producer_epoch=epoch)
 
 
