@@ -15,6 +15,7 @@ from contextlib import suppress
 from unittest.mock import AsyncMock, patch
 
 from tests.combinations.stateful.old_metadata import put_back, snapshot_of
+from tests.older_stores import use_older_marker
 from tests.simulation.old_service import LONG_S, Story, tell
 
 import woodpecker as wp
@@ -140,6 +141,8 @@ class History(Story):
     async def drop_notes(self, parts):
         found = [key for key in self.town.bucket.objects if any(one in key for one in parts)]
         await self.town.objects.delete(found)
+        if "journals/" in parts:
+            await use_older_marker(self.town.objects)
         self.has_notes = False
 
     async def upgrade(self):
@@ -229,7 +232,7 @@ class History(Story):
             await asyncio.sleep(1)
         await store.close()
 
-    async def repair_once(self, *, killed_after_s=None):
+    async def repair_once(self, *, killed_after_s=None, journals=None):
         """Run `woodpecker repair --yes`, and return its findings, or None if it is killed."""
         machine = self.cluster._new_machine("repair")
 
@@ -238,7 +241,7 @@ class History(Story):
             with patch.object(places, "check_store", AsyncMock()):
                 env = await (adapters := machine.places()).open()
             try:
-                plan = await plan_repair(env)
+                plan = await plan_repair(env, journals=journals)
                 findings = await apply_repair(env, plan) if plan.findings.changes else plan.findings
             except wp.Unavailable as error:
                 if "repair again" not in str(error):
@@ -258,6 +261,9 @@ class History(Story):
             await self.restart_all(journals=False)
             await self.restart_all()
             findings = await self.repair_once()
+        if any("--journals" in one.command for one in findings.holds):
+            assert not self.has_notes
+            findings = await self.repair_once(journals=len(self.journals.nodes))
         assert not findings.problems, findings.problems
         await self.restart_all()
         await self.cluster.start()

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.older_stores import use_older_marker
 
 from woodpecker.app.repair import log_holds
 from woodpecker.app.repair.store import apply_repair, plan_repair
@@ -14,7 +15,7 @@ from woodpecker.client.notes import write_note
 from woodpecker.client.noting import note_store
 from woodpecker.codec import notes
 from woodpecker.core.staleness import StaleMetadata
-from woodpecker.errors import Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
@@ -80,6 +81,8 @@ class Site:
             objects = client.environment.places.objects("")
             found = [one.key async for page in objects.list("") for one in page]
             await objects.delete([key for key in found if re.search(kinds, key)])
+            if "journals" in kinds:
+                await use_older_marker(objects)
 
     async def repair(self, **options):
         """Return the kinds of the holds that remain."""
@@ -122,7 +125,7 @@ async def two_repairs(site, modes, is_older=False):
         await site.start_journals(but=down)
         with pytest.raises(StaleMetadata, match="closed until its journals"):
             await site.read()
-    assert await site.repair() == []
+    assert await site.repair(journals=3 if is_older else None) == []
     assert await site.read() == (modes[-1], modes)
     async with site.client() as client:
         assert not (await plan_repair(client.environment)).findings.changes
@@ -217,7 +220,7 @@ def test_a_snapshot_is_not_used_while_silent_journals_may_contradict_it(before):
         with pytest.raises(Unavailable, match="too few journals"):
             await site.read()
         await site.start_journals()
-        assert await site.repair() == []
+        assert await site.repair(journals=3) == []
         assert await site.read() == ("quorum", [*before, "quorum"])
 
     play(story)
@@ -245,7 +248,7 @@ def test_a_log_without_any_note_gets_the_entries_of_its_journals(modes):
         # Until it can be read, it may also be the log of a service that had users.
         assert await site.repair() == ["journals", "logins"]
         await site.start_journals()
-        assert await site.repair() == ["logins"]
+        assert await site.repair(journals=3) == ["logins"]
         async with site.client() as client:
             log = await client.open_log(*await client.list_logs())
             assert [bytes(one.payload).decode() async for one in log.read()] == modes
@@ -279,7 +282,60 @@ def test_a_snapshot_of_a_log_without_any_note_waits_for_the_journals_that_it_lis
         await site.put_back(old)
         assert await site.repair() == ["journals"]
         await site.start_journals()
-        assert await site.repair() == []
+        assert await site.repair(journals=3) == []
         assert await site.read() == ("quorum", ["object", "object", "quorum"])
+
+    play(story)
+
+
+@pytest.mark.parametrize("snapshot", ["none", "without journals", "with the other journals"])
+def test_the_operator_counts_the_journals_that_an_older_version_did_not_note(snapshot):
+    async def story(site):
+        await site.write("object")
+        old = await site.world.records.list("meta/")
+        holders = await site.write("object", "quorum")
+        await site.stop_journals()
+        if snapshot == "none":
+            await site.forget_new_notes()
+            await site.put_back()
+        else:
+            await site.forget_new_notes("note-|names|journals")
+            later = "|".join(holders) if snapshot == "with the other journals" else ""
+            await site.put_back(one for one in old if not re.search(f"nodes/!?({later})", one.key))
+        assert await site.repair() == ["journals"]
+        await site.start_journals(but=holders)
+        assert await site.repair() == ["journals"]
+        assert site.findings.holds[0].command == "woodpecker repair --yes --journals COUNT"
+        assert await site.repair(journals=6) == ["journals"]
+        with pytest.raises(InvalidRequest, match="at least 3"):
+            await site.repair(journals=0)
+        with pytest.raises(StaleMetadata):
+            await note_store(site.operator.environment)
+        await site.start_journals()
+        assert await site.repair(journals=6) == []
+        assert await site.read() == ("quorum", ["object", "object", "quorum"])
+        assert not (await site.operator.environment.catalog.read("a")).losses
+        assert (await log_holds.Journals.load(site.operator.environment)).are_all_noted
+
+    play(story, journals=6)
+
+
+def test_an_upgraded_store_needs_no_count():
+    async def story(site):
+        await site.forget_new_notes()
+        await note_store(site.operator.environment)
+        await two_repairs(site, ["quorum"])
+
+    play(story)
+
+
+def test_a_store_without_notes_or_journals_returns_in_one_repair_with_a_count_of_zero():
+    async def story(site):
+        await site.write("object")
+        await site.stop_journals()
+        await site.forget_new_notes("note-|names|journals")
+        await site.put_back()
+        assert await site.repair(journals=0) == []
+        assert len(await site.operator.list_logs()) == 1
 
     play(story)

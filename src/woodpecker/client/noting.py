@@ -10,7 +10,7 @@ from itertools import count
 from woodpecker.client.environment import Environment
 from woodpecker.client.notes import complete_anchor, write_note
 from woodpecker.client.option_notes import BUCKET_S, note_options
-from woodpecker.codec import notes
+from woodpecker.codec import keys, notes, records
 from woodpecker.core.manifest import Member
 from woodpecker.core.membership import NodeState
 from woodpecker.errors import NotFound, WoodpeckerError
@@ -25,6 +25,24 @@ async def note_store(env: Environment) -> None:
     """Write the missing notes of all logs and journals. Raises: as ``note_log``."""
     await note_journals(env)
     await in_pool(partial(note_log, env), await env.catalog.names(), LOGS_AT_ONCE)
+    # This comes last, because the logs reveal old metadata, which may lack journals.
+    await confirm_journals(env)
+
+
+async def are_all_journals_noted(env: Environment) -> bool:
+    """Whether the bucket's list of journals is known to be complete [C630]. Raises: Unavailable."""
+    objects = env.places.objects("")
+    with suppress(NotFound):
+        if records.decode_store_marker((await objects.get(keys.STORE_MARKER))[0]).notes_journals:
+            return True
+    return await objects.head(notes.ALL_JOURNALS) is not None
+
+
+async def confirm_journals(env: Environment) -> None:
+    """Note the registered journals, and that the store has no others [C630]."""
+    if env.has_rights and not await are_all_journals_noted(env):
+        await note_journals(env)
+        await write_note(env, notes.ALL_JOURNALS, None)
 
 
 async def note_log(env: Environment, name: str) -> None:

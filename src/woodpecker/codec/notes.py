@@ -19,6 +19,7 @@ NAMES = "names/"
 ANCHOR, MOVED, IMPORTED, DELETED = "anchor", "moved", "imported", "deleted"
 OPTIONS = "options"
 JOURNALS = "journals/"
+ALL_JOURNALS = "journals/!complete"
 
 _NAME = re.compile(r"names/[0-9a-f]{2}/[0-9a-f]{32}-([0-9a-f]{32})\Z")
 _NOTE = re.compile(

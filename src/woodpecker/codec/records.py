@@ -78,11 +78,14 @@ class StoreMarker:
     Attributes:
         sealing: the default of that option for new logs [L36]. Only the marker in the metadata has
             it, and older versions ignore it.
+        notes_journals: a version that notes its journals has created the store [C630]. Only the
+            marker in the bucket has it.
     """
 
     store_id: str
     format: int = 1
     sealing: str = "rewrite"
+    notes_journals: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -278,6 +281,8 @@ def encode_store_marker(value: StoreMarker) -> bytes:
     # All versions must write the same bytes when they mark a storage.
     if value.sealing == "rewrite":
         del plain["sealing"]
+    if not value.notes_journals:
+        del plain["notes_journals"]
     return encode("store", plain, MAX_RECORD_BYTES)
 
 

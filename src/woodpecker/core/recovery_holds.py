@@ -6,6 +6,9 @@ a cursor, which all versions respect.
 
 [C582] A log that may have used journals stays closed until they have answered, or the operator has
 given them up. That no journal is registered does not mean that none exists.
+
+[C630] Older versions did not note their journals, and a journal does not know the others. So unless
+the bucket's list is known to be complete, only the operator can say how many must answer.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from woodpecker.lazy_dataclasses import dataclass
 CURSOR = "woodpecker.repair"
 # An acknowledged block is on at least two journals, so one that is missing hides nothing.
 HARMLESS = 1
+UNCOUNTED = "journals that an older version did not note"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,12 +61,16 @@ def missing_journals(
     silent: Collection[str],
     *,
     replicas: int,
+    are_all_noted: bool,
+    count: int | None = None,
 ) -> str:
     """Name the journals that may hide acknowledged entries, or return "" if none can [C582].
 
     Args:
         expected: the journals that were known when the loss of the metadata was found.
         records, silent: those that are registered now, and the names of those that do not respond.
+        replicas: how many journals the log has needed.
+        count: how many journals the store had, if the operator has said so [C630].
     """
     by_node, names = {one.node: one for one in records}, {one.node for one in expected}
     back = {
@@ -72,8 +80,13 @@ def missing_journals(
     }
     if len(missing := (names - back) | set(silent)) > HARMLESS:
         return f"the journals of {', '.join(sorted(missing))}"
+    if count is None and not are_all_noted:
+        return UNCOUNTED
+    # A journal in its first run has a new disk.
+    witnesses = (back | {one.node for one in records if one.boot > 1}) - set(silent)
+    active = len(witnesses - {one.node for one in records if is_retired(one)})
+    if count is not None and active < count - HARMLESS:
+        return f"{count - active} of the {count} journals"
     if len(names) > HARMLESS + 1:
         return ""
-    # Older versions did not note their journals. One in its first run has a new disk.
-    witnesses = (back | {one.node for one in records if one.boot > 1}) - set(silent)
     return "journals that have not registered" if len(witnesses) < replicas - HARMLESS else ""

@@ -113,5 +113,8 @@ class Clustered(Protocol):
     async def strangers(self) -> Sequence[str]:
         """Return a message for each endpoint that answers, but is skipped."""
 
+    async def find_marker(self, store_id: str) -> str:
+        """Return the key of that store's marker under any prefix that may be read, or ""."""
+
     async def has_twin(self, url: str, store_id: str) -> bool:
         """Whether other servers at ``url`` answer with another copy of that store's records."""

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.codec.records import decode_store_marker
 from woodpecker.core.endpoints import agree
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Closed,
     Conflict,
@@ -44,6 +46,9 @@ __all__ = ["EtcdLogin", "EtcdMetadata", "EtcdTls"]
 
 TIMEOUT_MS = 5000
 PAGE_RECORDS = 256
+
+# A search for another prefix lists at most so many pages of keys.
+SEARCHED_PAGES = 1_000
 
 
 class EtcdMetadata:
@@ -174,20 +179,40 @@ class EtcdMetadata:
         await self._connection.verify_all()
         return tuple(self._connection.strangers.values())
 
+    async def find_marker(self, store_id: str) -> str:
+        """Return the key of that store's marker under any prefix that may be read, or ""."""
+        start = b"\0"
+        with suppress(StoreRefused):
+            for _ in range(SEARCHED_PAGES):
+                request = pb.RangeRequest(key=start, range_end=b"\0", limit=1000, keys_only=True)
+                if not (page := [one.key for one in (await self._range(request)).kvs]):
+                    break
+                for key in (one for one in page if one.endswith(METADATA_MARKER.encode())):
+                    found = (await self._range(pb.RangeRequest(key=key))).kvs
+                    if found and _store_id(found[0].value) == store_id:
+                        return key.decode(errors="replace")
+                start = page[-1] + b"\0"
+        return ""
+
     async def has_twin(self, url: str, store_id: str) -> bool:
-        """Whether another etcd answers at ``url`` with that store. It is not sent our password."""
+        """Whether another etcd answers at ``url``, and has that store or demands a login.
+
+        It is not sent our password, because its address comes from the bucket.
+        """
         hosts, _, prefix = url.removeprefix("etcd://").partition("/")
         if not url.startswith("etcd://") or set(hosts.split(",")) & set(self._connection.endpoints):
             return False
         other = EtcdMetadata(hosts.split(","), prefix, self._runtime, tls=self._tls)
         try:
-            marker = await other.get(METADATA_MARKER)
-            if marker is None or _store_id(marker.value) != store_id:
-                return False
+            with suppress(StoreRefused):
+                marker = await other.get(METADATA_MARKER)
+                if marker is None or _store_id(marker.value) != store_id:
+                    return False
             # The URL may only be another name for this cluster.
-            ours, theirs = await self._look(METADATA_MARKER), await other._look(METADATA_MARKER)
-            later = await self._look(METADATA_MARKER)
-            return not agree((ours[1], later[1]), (theirs[1], theirs[1]))
+            ours, theirs = await self._revision(), await other._revision()
+            return not agree((ours, await self._revision()), (theirs, theirs))
+        except StoreRefused:
+            return True
         except (Unavailable, InvalidRequest):
             return False
         finally:
@@ -215,6 +240,13 @@ class EtcdMetadata:
             if self._connection.strangers:
                 return await self._range(pb.RangeRequest(key=key))
         return reply
+
+    async def _revision(self) -> int:
+        try:
+            return (await self._look(METADATA_MARKER))[1]
+        except StoreRefused:
+            # Some versions of etcd report their status without a login.
+            return (await self._connection.call(STATUS, pb.StatusRequest())).header.revision
 
     async def _look(self, key: str) -> tuple[str | None, int]:
         asked_ms = self._runtime.monotonic_ms()

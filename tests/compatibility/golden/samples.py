@@ -338,6 +338,7 @@ CURSOR = records.Cursor(
 STORE_MARKER = records.StoreMarker(store_id=LOG_ID)
 # The marker of a store at feature level 5.
 UPGRADED_MARKER = records.StoreMarker(store_id=LOG_ID, sealing="auto")
+NOTING_MARKER = records.StoreMarker(store_id=LOG_ID, notes_journals=True)
 PAGE = (SEGMENT,)
 UPPER_PAGE = (PAGE_REF,)
 
@@ -539,6 +540,11 @@ JSON = [
         file="store.v1.json",
         make=lambda: records.encode_store_marker(STORE_MARKER),
         value=STORE_MARKER,
+    ),
+    Golden(
+        file="store-journals.v1.json",
+        make=lambda: records.encode_store_marker(NOTING_MARKER),
+        value=NOTING_MARKER,
     ),
     Golden(
         file="store-sealing.v1.json",

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from tests.older_stores import use_older_marker
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
@@ -50,6 +51,12 @@ class Store(Cli):
         for note in self.path.glob("objects/*/sealed/note-*"):
             note.unlink()
 
+        async def replace_marker():
+            async with wp.connect(self.path, background=False) as client:
+                await use_older_marker(client.environment.places.objects(""))
+
+        asyncio.run(replace_marker())
+
     def data(self):
         return {one: one.stat().st_size for one in self.path.glob("*/*/**/*") if one.is_file()}
 
@@ -84,6 +91,8 @@ def test_every_command_refuses_until_the_repair(store, is_sealed):
         "read later",
         "log create later",
         "repair",
+        "repair --resume-retention orders",
+        "repair --resume-retention later",
         "repair --dry-run --yes",
     ):
         assert "woodpecker repair" in store.fails(CORRUPT, *command.split())

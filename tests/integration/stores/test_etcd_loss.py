@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import subprocess
 import sys
 
 import pytest
@@ -59,17 +60,20 @@ async def test_a_cluster_that_was_switched_to_quorum_keeps_its_journals(
             site.nodes.clear()
         await asyncio.to_thread(site.etcd.lose_data)
 
+        plan = (await site.run("repair", "--dry-run"))[1]
+        assert "service stays stopped" in plan and "service resumes" not in plan
         for command in (("repair", "--yes", "--accept-loss"), ("status",)):
             code, holds = await holds_in(site, *command)
             assert code == CORRUPT
             assert ("journals", "stream.p0") in {(one["kind"], one["log"]) for one in holds}
+        count = ("--journals", "3") if writer == RELEASE else ()
         while len(site.nodes) < 3:
             site.add(MemberNode, serves_kafka=True).spawn()
         async with asyncio.timeout(PATIENCE_S):
-            while (told := await site.run("repair", "--dry-run"))[1].count("Problems:"):
+            while (told := await site.run("repair", "--dry-run", *count))[1].count("Problems:"):
                 await site.until_journals_serve()
         assert "rolled forward" in told[1]
-        await site.must("repair", "--yes")
+        await site.must("repair", "--yes", *count)
         # These members are open to everybody, which the repair may not be able to know.
         for hold in (await holds_in(site, "status"))[1]:
             assert hold["kind"] != "journals"
@@ -113,6 +117,12 @@ async def test_an_old_retention_deletes_nothing(tmp_path, seaweed, writer, metad
         else:
             site.etcd.lose_data()
 
+        if (writer, metadata) == (RELEASE, "lost"):
+            argv = [sys.executable, "-m", "woodpecker", "--store", site.store, "repair", "--yes"]
+            done = await asyncio.to_thread(
+                subprocess.run, argv, env=clean_env(**site.credentials), capture_output=True
+            )
+            assert done.returncode and b"bucket has ever held it" in done.stderr
         code, (hold,) = await holds_in(site, "repair", "--yes")
         assert (code, hold["command"]) == (0, "woodpecker repair --resume-retention ledger")
         for release in (RELEASE, "today"):

@@ -113,3 +113,17 @@ def test_a_running_client_does_not_follow_its_node_into_the_past(tmp_path, spare
     with EtcdCluster(tmp_path / "three", members=3) as etcd:
         store = Store(tmp_path, etcd)
         asyncio.run(work())
+
+
+def test_a_mistyped_prefix_is_refused_without_a_note_of_the_right_one(store, real):
+    shutil.rmtree(store.path / "objects/pairing")
+    told = store.fails(INVALID, *store.at(*real.endpoints, typo="2"), "repair", "--yes")
+    assert "under another prefix" in told and "--new-metadata" in told
+
+
+def test_a_rehearsal_is_refused_beside_an_etcd_that_demands_a_login(tmp_path, real, spare):
+    store = Store(tmp_path, spare)
+    spare.enable_login("shop", "secret", prefix="/")
+    other = store.at(*real.endpoints)
+    assert "demands a login" in store.fails(INVALID, *other, "repair", "--yes")
+    store.ok(*other, "repair", "--yes", "--new-metadata")

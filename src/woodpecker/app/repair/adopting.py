@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.app.repair.traces import sign_of_other_metadata
 from woodpecker.app.store.marker import restore_marker, store_at
 from woodpecker.app.store.pairing import PairingNotes
 from woodpecker.client.environment import Environment
@@ -33,7 +34,15 @@ async def check_endpoints(env: Environment) -> list[str]:
 async def refuse_unfamiliar(env: Environment) -> None:
     """Raise InvalidRequest for empty or replaced metadata of another kind or prefix."""
     notes = _notes(env)
-    if not (await notes.is_current() or is_familiar(notes.own, await notes.noted())):
+    if await notes.is_current():
+        return
+    noted = await notes.noted()
+    if not noted and (sign := await sign_of_other_metadata(env)):
+        raise InvalidRequest(
+            f"the metadata of {env.url} does not seem to be at {env.catalog.store.url}, because "
+            f"{sign}. {ADVICE}"
+        )
+    if not is_familiar(notes.own, noted):
         raise InvalidRequest(
             f"the metadata of {env.url} is {await notes.describe()}, and not at "
             f"{env.catalog.store.url}. {ADVICE}"
@@ -49,8 +58,8 @@ async def refuse_second(env: Environment) -> None:
     for other in await notes.noted():
         if other.objects == notes.own.objects and await store.has_twin(other.metadata, store_id):
             raise InvalidRequest(
-                f"{other.metadata} still holds the metadata of {env.url}, so repairing {store.url} "
-                f"would stop those that use it. {ADVICE}"
+                f"{other.metadata} still holds the metadata of {env.url}, or answers but demands a "
+                f"login, so repairing {store.url} could stop those that use it. {ADVICE}"
             )
 
 

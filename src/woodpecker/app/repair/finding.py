@@ -22,13 +22,26 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 8
+NO_TRACE = (
+    "some logs have no note of their mode, and nothing suggests that this store had journals. If it "
+    "had, start them and repair with --journals COUNT before anybody writes"
+)
+UNLISTED = (
+    "whether the store has journals that this metadata lacks. If you have restored it from a "
+    "snapshot, repeat the repair with --journals COUNT"
+)
 
 
 class OldLog(NamedTuple):
-    """A log to repair. If it ``is_new`` to the metadata, its manifest is a note or a guess."""
+    """A log to repair. If it ``is_new`` to the metadata, its manifest is a note or a guess.
+
+    Attributes:
+        may_use_journals: it has no notes, and its store may have had journals.
+    """
 
     manifest: Manifest
     is_new: bool
+    may_use_journals: bool = False
 
 
 def generated_name(log_id: str) -> str:
@@ -55,17 +68,24 @@ async def all_manifests(env: Environment) -> list[Manifest]:
     return found
 
 
-async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bool) -> list[OldLog]:
+async def find_old_logs(
+    env: Environment, findings: Findings, *, accept_loss: bool, count: int | None
+) -> list[OldLog]:
     """Return the logs to repair. Known ones come first, because a deleted one frees its name."""
     # The data is listed first, so that a log that is being created does not look unknown [L37].
     with_data, is_shared = await _logs_with_data(env)
     named = await name_notes(env, notes.NAMES)
     manifests = await all_manifests(env)
     known = {log_id for manifest in manifests for log_id in known_ids(manifest)}
-    journals = await Journals.load(env)
+    journals = await Journals.load(env, count)
     on_nodes = {log_id for log_id, name in with_data.items() if name}
-    checks = _Checks(env, findings, journals, on_nodes, accept_loss=accept_loss)
     living = [one for one in manifests if not one.is_tombstone]
+    unnoted = [one for one in living if one.log_id not in named]
+    if not is_shared:
+        nameless = sorted(with_data.keys() - named.keys() - known)
+        unnoted += [_guess(env, log_id, None, with_data[log_id]) for log_id in nameless]
+    unknown = {one.log_id for one in unnoted} if await journals.may_hold(unnoted) else set()
+    checks = _Checks(env, findings, journals, on_nodes, unknown, accept_loss=accept_loss)
     verdicts = await in_pool(checks.is_stale, living, LOGS_AT_ONCE)
     old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]
     for log_id in sorted({*with_data, *named} - known):
@@ -78,11 +98,15 @@ async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bo
             )
         elif log_id in with_data:
             guess = _guess(env, log_id, noted, with_data[log_id])
-            if noted is None and journals.are_possible:
+            if log_id in unknown:
                 guess = replace(guess, awaited=journals.expected)
             old.append(OldLog(guess, is_new=True))
     is_old = bool(old) or not await is_current(env)
-    return await _without_losers(env, old + checks.doubtful(old, is_old=is_old))
+    if is_old and unnoted and not (unknown or journals.are_counted):
+        findings.warnings.append(NO_TRACE)
+    old += checks.doubtful(old, is_old=is_old)
+    old = [one._replace(may_use_journals=one.manifest.log_id in unknown) for one in old]
+    return await _without_losers(env, old)
 
 
 class _Checks:
@@ -94,6 +118,7 @@ class _Checks:
         findings: Findings,
         journals: Journals,
         on_nodes: set[str],
+        unknown: set[str],
         *,
         accept_loss: bool,
     ) -> None:
@@ -101,13 +126,15 @@ class _Checks:
         self._findings = findings
         self._journals = journals
         self._on_nodes = on_nodes
+        self._unknown = unknown
         self._accept_loss = accept_loss
         self._unanswered: list[tuple[OldLog, bool]] = []
+        self._uncounted: list[OldLog] = []
 
     async def is_stale(self, manifest: Manifest, note: str = "") -> bool:
         """Check a stored manifest, or the one from the ``note`` of a name that the metadata lacks."""
+        is_unknown = manifest.log_id in self._unknown
         try:
-            is_unknown = await self._journals.may_hold_unnoted(manifest)
             search = await self._env.staleness.check_log(
                 manifest,
                 is_thorough=True,
@@ -125,11 +152,12 @@ class _Checks:
             self._cannot_check(manifest)
         elif manifest.deleting or any(one.kind == notes.DELETED for one in search.notes):
             return False
-        elif (search.has_journals or is_unknown) and self._journals.missing(
-            manifest, search.answered
-        ):
-            is_refused = bool(note) or search.may_have_switched
-            self._unanswered.append((OldLog(manifest, is_new=bool(note)), is_refused))
+        elif search.has_journals or is_unknown:
+            log, has_used = OldLog(manifest, is_new=bool(note)), search.has_journals
+            if self._journals.missing(manifest, search.answered, has_used=has_used, is_old=False):
+                self._unanswered.append((log, bool(note) or search.may_have_switched))
+            elif not self._journals.are_counted:
+                self._uncounted.append(log)
         return False
 
     def doubtful(self, stale: list[OldLog], *, is_old: bool) -> list[OldLog]:
@@ -143,6 +171,10 @@ class _Checks:
                 self._cannot_check(log.manifest)
             elif log.manifest.log_id not in taken:
                 found.append(log)
+        if is_old:
+            found += [one for one in self._uncounted if one.manifest.log_id not in taken]
+        elif self._uncounted:
+            self._findings.unknown.append(UNLISTED)
         return found
 
     def _cannot_check(self, log: Manifest) -> None:

@@ -12,10 +12,11 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 
+from woodpecker.app.repair.traces import may_have_had_journals
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import keeper_of
-from woodpecker.client.noting import noted_journals
+from woodpecker.client.noting import are_all_journals_noted, noted_journals
 from woodpecker.codec import keys, notes
 from woodpecker.codec.records import Cursor
 from woodpecker.core.commands import RepairLog
@@ -24,18 +25,23 @@ from woodpecker.core.manifest import Manifest, Member
 from woodpecker.core.membership import NodeRecord
 from woodpecker.core.recovery_holds import (
     CURSOR,
+    HARMLESS,
     RecoveryHold,
     expected_journals,
     is_retired,
     missing_journals,
 )
-from woodpecker.errors import NotFound, Unavailable
+from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.serials import clear_serial, raise_serial, serial_in
 from woodpecker.runtime.waves import in_pool
 
 LOGS_AT_ONCE = 16
+COUNT_ADVICE = (
+    "Start all members or LogStore nodes with their --dir, and repair again with --journals COUNT, "
+    "where COUNT is how many the store had, or 0 if it had none"
+)
 
 
 class JournalsMissing(Unavailable):
@@ -43,39 +49,74 @@ class JournalsMissing(Unavailable):
 
 
 class Journals:
-    """The journals that a repair knows of."""
+    """The journals that a repair knows of.
 
-    def __init__(self, env: Environment, noted: list[Member], records: list[NodeRecord]) -> None:
+    Attributes:
+        count: how many the store had, if the operator has said so.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        noted: list[Member],
+        records: list[NodeRecord],
+        *,
+        are_all_noted: bool,
+        count: int | None,
+    ) -> None:
         self._env = env
         self._records = records
         self.expected = expected_journals(noted, records)
+        self.are_all_noted = are_all_noted
+        self.count = count
 
     @classmethod
-    async def load(cls, env: Environment) -> Journals:
-        """Read the notes and the records. Raises: Unavailable."""
-        noted = await noted_journals(env)
-        stored = await NodeRecords(env.catalog.store, env.runtime).all()
-        return cls(env, noted, [one.record for one in stored])
+    async def load(cls, env: Environment, count: int | None = None) -> Journals:
+        """Read the notes and the records. Raises: InvalidRequest: ``count`` is too low."""
+        are_all_noted, noted = await are_all_journals_noted(env), await noted_journals(env)
+        records = [one.record for one in await NodeRecords(env.catalog.store, env.runtime).all()]
+        known = {one.node for one in expected_journals(noted, records)}
+        known -= {one.node for one in records if is_retired(one)}
+        if count is not None and count < len(known):
+            raise InvalidRequest(
+                f"--journals must be at least {len(known)}, because the store has the journals of "
+                f"{', '.join(sorted(known))}. Also count those that are stopped or lost"
+            )
+        return cls(env, noted, records, are_all_noted=are_all_noted, count=count)
 
     @property
-    def are_possible(self) -> bool:
-        """Whether the store may have had journals. SQLite serves one machine, and so no cluster."""
-        is_local = self._env.catalog.store.url.startswith("sqlite:")
-        return bool(self.expected) or not (
-            is_local or keeper_of(self._env, Kind.QUORUM, "") is None
-        )
+    def are_counted(self) -> bool:
+        """Whether the bucket or the operator says how many there are."""
+        return self.are_all_noted or self.count is not None
 
-    async def may_hold_unnoted(self, log: Manifest) -> bool:
-        """Whether version 0.3.0, which wrote no notes, may have moved a log to the known journals."""
-        key = notes.name_prefix(log.name) + log.log_id
-        return len(self.expected) > 1 and await self._env.places.objects("").head(key) is None
+    async def may_hold(self, unnoted: Sequence[Manifest]) -> bool:
+        """Whether logs of version 0.3.0, which noted no modes, may have used journals [C631]."""
+        if not unnoted or keeper_of(self._env, Kind.QUORUM, "") is None:
+            return False
+        if max(len(self.expected), self.count or 0) > HARMLESS:
+            return True
+        return not self.are_counted and await may_have_had_journals(self._env, unnoted)
 
-    def missing(self, log: Manifest, answered: Collection[str]) -> str:
-        """Name those that may hide entries of a log, or return ""."""
+    def missing(
+        self, log: Manifest, answered: Collection[str], *, has_used: bool, is_old: bool = True
+    ) -> str:
+        """Name those that may hide entries of a log, or return "".
+
+        Args:
+            has_used: the log is known to have had mode ``quorum``.
+            is_old: the metadata may lack journals.
+        """
         expected = self.expected if log.awaited is None else log.awaited
         # One that has only just registered may not have been asked.
         silent = {one.node for one in self._records if not is_retired(one)} - set(answered)
-        return missing_journals(expected, self._records, silent, replicas=log.options.replicas)
+        return missing_journals(
+            expected,
+            self._records,
+            silent,
+            replicas=log.options.replicas if has_used else 0,
+            are_all_noted=self.are_all_noted or not is_old,
+            count=self.count,
+        )
 
     async def close_log(self, catalog: Catalog, stored: Manifest | None, log: Manifest) -> None:
         """Store the old manifest or the note of a log in a form that everybody refuses [C582]."""
@@ -148,6 +189,13 @@ async def _hold_on(env: Environment, name: str) -> RecoveryHold | None:
     log = (await env.catalog.load_unchecked(name)).manifest
     if log is None or log.deleting or log.is_tombstone:
         return None
+    if log.awaits_journals and not await are_all_journals_noted(env):
+        text = (
+            f"Log {name!r} is closed until its journals have answered, and an older version did "
+            f"not note them. {COUNT_ADVICE}. If their disks are lost, add --accept-loss."
+        )
+        command = "woodpecker repair --yes --journals COUNT"
+        return RecoveryHold(kind="journals", log=name, text=text, command=command)
     if log.awaits_journals:
         who = ", ".join(sorted({one.node for one in log.awaited or ()}))
         text = (

@@ -9,7 +9,7 @@ from woodpecker.app.repair.adopting import (
     is_current,
 )
 from woodpecker.app.repair.inventory import Inventory, take_inventory
-from woodpecker.app.repair.log_holds import Journals, JournalsMissing
+from woodpecker.app.repair.log_holds import COUNT_ADVICE, Journals, JournalsMissing
 from woodpecker.app.repair.log_options import last_settings, with_settings
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import Search, keeper_of
@@ -51,14 +51,21 @@ class LogPlan:
         return (end or self.base.anchor).seq, (end or self.base.anchor).digest
 
 
-async def plan_log(env: Environment, old: Manifest, *, accept_loss: bool) -> LogPlan:
+async def plan_log(
+    env: Environment, old: Manifest, *, accept_loss: bool, count: int | None, may_use_journals: bool
+) -> LogPlan:
     """Plan a log's repair. Raises: Corrupt, Unavailable: acknowledged entries may be missing."""
     search = await env.staleness.search(old)
     base = await _with_notes(env, old, search)
     if any(one.stage is Stage.DELETED for one in search.found):
         return LogPlan(base=base, is_deleted=True)
     found = await take_inventory(env, base)
-    given_up = await _check_journals(env, old, search, found, accept_loss=accept_loss)
+    given_up = []
+    has_used = search.has_journals or any(one.kind is Kind.QUORUM for one in found.copies)
+    if has_used or may_use_journals or old.awaits_journals:
+        given_up = await _check_journals(
+            env, old, found, count, has_used=has_used, accept_loss=accept_loss
+        )
     links = relinking.link(old.name, _copies(base, found))
     settings = await last_settings(env, old, search.notes)
     base = with_settings(base, settings, links[-1].segment if links else None)
@@ -90,15 +97,17 @@ async def plan_log(env: Environment, old: Manifest, *, accept_loss: bool) -> Log
 
 
 async def _check_journals(
-    env: Environment, old: Manifest, search: Search, found: Inventory, *, accept_loss: bool
+    env: Environment,
+    old: Manifest,
+    found: Inventory,
+    count: int | None,
+    *,
+    has_used: bool,
+    accept_loss: bool,
 ) -> list[str]:
     """Return what is given up with the journals that have not answered. Raises: JournalsMissing."""
-    is_on_nodes = any(one.kind is Kind.QUORUM for one in found.copies)
-    journals = await Journals.load(env)
-    has_journals = search.has_journals or old.awaits_journals or is_on_nodes
-    if not (has_journals or await journals.may_hold_unnoted(old)):
-        return []
-    missing = journals.missing(old, found.answered)
+    journals = await Journals.load(env, count)
+    missing = journals.missing(old, found.answered, has_used=has_used)
     if not (missing or found.silent):
         return []
     where = missing or f"the journal of {', '.join(found.silent)}"
@@ -106,6 +115,8 @@ async def _check_journals(
     if not await is_current(env):
         # Journals cannot start without metadata, so their silence says nothing yet.
         raise JournalsMissing(f"{text}. Start them after this repair, and then repair again")
+    if not (accept_loss or journals.are_counted):
+        raise JournalsMissing(f"{text}. {COUNT_ADVICE}")
     if not accept_loss:
         raise JournalsMissing(
             f"{text}. Start them, and repair again. Add --accept-loss only if their disks are lost"

@@ -59,6 +59,7 @@ from woodpecker.streaming.node.upkeep.restore import Restoring
 
 RECORDS_AT_ONCE = 64
 RESUME = "the streaming service resumes, with a new leader for each log"
+STAYS_STOPPED = "the streaming service stays stopped until a later repair finds no problems"
 REBUILD = "the service's topics, splits and checkpoints are recovered from the repaired logs"
 NEW_IDS = (
     "Kafka's ids for the cluster, its topics and brokers. They change if the metadata lacked them"
@@ -74,8 +75,21 @@ UNKNOWN = (
 R = TypeVar("R")
 
 
-async def plan_service(env: Environment, repaired: Collection[str]) -> Findings:
-    """Describe the repair, and write nothing. The logs in ``repaired`` cannot be read yet."""
+async def plan_service(
+    env: Environment, repaired: Collection[str], *, is_blocked: bool = False
+) -> Findings:
+    """Describe the repair, and write nothing. The logs in ``repaired`` cannot be read yet.
+
+    Args:
+        is_blocked: some log cannot be repaired yet, which keeps the service stopped.
+    """
+    findings = await _plan_service(env, repaired)
+    if is_blocked and RESUME in findings.changes:
+        findings.changes = [*await plan_logins(env, is_old=True), STAYS_STOPPED]
+    return findings
+
+
+async def _plan_service(env: Environment, repaired: Collection[str]) -> Findings:
     if any(map(may_be_used, repaired)):
         logins = await plan_logins(env, is_old=True)
         return Findings(changes=[*logins, REBUILD, RESUME], unknown=list(UNKNOWN))

@@ -27,6 +27,7 @@ from woodpecker.app.repair.replicas import relist_snapshots
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service import plan_service, repair_service, stop_service
 from woodpecker.client.environment import Environment
+from woodpecker.client.noting import confirm_journals
 from woodpecker.client.option_notes import list_options, newest_options
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
@@ -48,7 +49,7 @@ UNKNOWN = (
     ),
     "options that version 0.4.0 or older changed, or that were changed while the bucket was down",
     "later positions of cursors. Readers may repeat entries, and new cursors are gone",
-    "unsealed entries in another machine's buffer, or in a journal of version 0.4.0 or older that has not registered again",
+    "unsealed entries in another machine's buffer",
     "logs that never had an entry, and trims that had not yet removed a segment",
 )
 
@@ -61,15 +62,21 @@ class RepairPlan:
     findings: Findings
     accept_loss: bool
     adopts: bool = False
+    journals: int | None = None
 
 
 async def plan_repair(
-    env: Environment, *, accept_loss: bool = False, new_metadata: bool = False
+    env: Environment,
+    *,
+    accept_loss: bool = False,
+    new_metadata: bool = False,
+    journals: int | None = None,
 ) -> RepairPlan:
     """Compare the metadata with the data, without writing anything.
 
     Args:
         new_metadata: adopt this metadata even if the store has used another [C583].
+        journals: how many journals the store had, which older versions did not note [C630].
     """
     if not env.has_rights:
         raise InvalidRequest(f"a repair needs credentials for {env.url}")
@@ -77,15 +84,15 @@ async def plan_repair(
     findings = Findings(warnings=await check_endpoints(env))
     if not new_metadata:
         await refuse_unfamiliar(env)
-    logs = await find_old_logs(env, findings, accept_loss=accept_loss)
+    logs = await find_old_logs(env, findings, accept_loss=accept_loss, count=journals)
     for log in logs:
-        findings.add(await _plan_one(env, log, accept_loss=accept_loss))
+        findings.add(await _plan_one(env, log, accept_loss=accept_loss, count=journals))
     names = {log.manifest.name for log in logs}
     for manifest in await all_manifests(env):
         if manifest.name not in names:
             findings.add(await relist_snapshots(env, manifest, dry_run=True))
     try:
-        findings.add(await plan_service(env, names))
+        findings.add(await plan_service(env, names, is_blocked=bool(findings.problems)))
     except StaleMetadata:
         # Logs without a name may be the service's, which shows only once they are repaired.
         if not logs:
@@ -98,7 +105,11 @@ async def plan_repair(
         await refuse_second(env)
     findings.holds = await find_holds(env)
     return RepairPlan(
-        logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss, adopts=adopts
+        logs=logs,
+        findings=_with_unknown(findings),
+        accept_loss=accept_loss,
+        adopts=adopts,
+        journals=journals,
     )
 
 
@@ -108,14 +119,14 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
         raise InvalidRequest("this client was opened read_only=True: nothing can be repaired")
     findings = Findings(warnings=await check_endpoints(env))
     # The store may have changed while the operator was reading the plan.
-    logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
+    logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss, count=plan.journals)
     may_use = any(log.is_new and log.manifest.awaits_journals for log in logs)
     await stop_service(env, [log.manifest.name for log in logs], may_use=may_use)
     if logs or plan.findings.changes:
         for manifest in await all_manifests(env):
             await pause_retention(env, manifest)
     for log in logs:
-        attempt = partial(_repair_log, env, log, accept_loss=plan.accept_loss)
+        attempt = partial(_repair_log, env, log, accept_loss=plan.accept_loss, count=plan.journals)
         try:
             # Nodes and background workers go on sealing the segments that they know.
             findings.add(await with_retries(env.runtime, attempt, Conflict, NotFound, tries=TRIES))
@@ -125,6 +136,8 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     if not findings.problems:
         if plan.accept_loss and await is_current(env):
             await (await Journals.load(env)).give_up()
+        if plan.journals is not None:
+            await confirm_journals(env)
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
         findings.add(await repair_service(env, accept_loss=plan.accept_loss))
@@ -142,9 +155,17 @@ def _with_unknown(findings: Findings) -> Findings:
     return findings
 
 
-async def _plan_one(env: Environment, log: OldLog, *, accept_loss: bool) -> Findings:
+async def _plan_one(
+    env: Environment, log: OldLog, *, accept_loss: bool, count: int | None
+) -> Findings:
     try:
-        plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
+        plan = await plan_log(
+            env,
+            log.manifest,
+            accept_loss=accept_loss,
+            count=count,
+            may_use_journals=log.may_use_journals,
+        )
     except JournalsMissing as error:
         is_closed = log.manifest.awaits_journals and not log.is_new
         text = f"log {log.manifest.name!r} is closed until its journals answer"
@@ -168,7 +189,9 @@ def _describe(log: OldLog, plan: LogPlan) -> str:
     return f"{what} {verb} with {count} segment{'s' * (count != 1)} from seq {plan.start[0]} on"
 
 
-async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Findings:
+async def _repair_log(
+    env: Environment, log: OldLog, *, accept_loss: bool, count: int | None
+) -> Findings:
     # The client's own catalog would refuse the stale manifest.
     catalog, old = Catalog(env.catalog.store, env.runtime), log.manifest
     stored = (await catalog.load(old.name)).manifest
@@ -182,8 +205,16 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
         stored = (await catalog.load(old.name)).manifest
     if stored is not None and stored.log_id == old.log_id:
         old = stored
+    make_plan = partial(
+        plan_log,
+        env,
+        old,
+        accept_loss=accept_loss,
+        count=count,
+        may_use_journals=log.may_use_journals,
+    )
     try:
-        plan = await plan_log(env, old, accept_loss=accept_loss)
+        plan = await make_plan()
     except JournalsMissing:
         if old.name == log.manifest.name and not (
             old.deleting or (stored and stored.awaits_journals)
@@ -195,7 +226,7 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
             await _bury(env, catalog, old)
         return Findings(changes=[f"log {old.name!r} is deleted again"])
     if await fence_empty_end(env, old, plan, accept_loss=accept_loss):
-        plan = await plan_log(env, old, accept_loss=accept_loss)
+        plan = await make_plan()
     new = await Rebuilding(env, plan, accept_loss=accept_loss).run()
     await pause_retention(env, new)
     await catalog.change(new.name, RepairLog(stale=stored, manifest=new))

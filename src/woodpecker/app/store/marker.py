@@ -192,9 +192,8 @@ async def _put_metadata(metadata: MetadataStore, store_id: str) -> None:
 
 
 async def _put_objects(objects: ObjectStore, store_id: str) -> None:
+    marker = StoreMarker(store_id=store_id, notes_journals=True)
     try:
-        await objects.create(
-            keys.STORE_MARKER, records.encode_store_marker(StoreMarker(store_id=store_id))
-        )
+        await objects.create(keys.STORE_MARKER, records.encode_store_marker(marker))
     except (AlreadyExists, OutcomeUnknown):
         return

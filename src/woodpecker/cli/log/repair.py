@@ -14,6 +14,7 @@ from woodpecker.errors import Corrupt, InvalidRequest
 
 if TYPE_CHECKING:
     from woodpecker.app.repair.report import Findings
+    from woodpecker.client.client import Client
 
 
 def add_to(app: typer.Typer) -> None:
@@ -39,6 +40,15 @@ def repair(
             "--new-metadata", help="Replace the store's metadata with that of --metadata."
         ),
     ] = False,
+    journals: Annotated[
+        int | None,
+        typer.Option(
+            "--journals",
+            metavar="COUNT",
+            min=0,
+            help="How many journals the store had, if an older version did not note them.",
+        ),
+    ] = None,
     resume_retention: Annotated[
         list[str] | None,
         typer.Option(
@@ -57,7 +67,7 @@ def repair(
     if not dry_run:
         session.writable()
     if resume_retention:
-        if dry_run or accept_loss or new_metadata:
+        if dry_run or accept_loss or new_metadata or journals is not None:
             raise InvalidRequest(
                 "--resume-retention repairs nothing: give it without the other flags. "
                 "`woodpecker status` shows what it would resume"
@@ -65,12 +75,23 @@ def repair(
         _resume(session, resume_retention)
     else:
         _repair(
-            session, yes=yes, dry_run=dry_run, accept_loss=accept_loss, new_metadata=new_metadata
+            session,
+            yes=yes,
+            dry_run=dry_run,
+            accept_loss=accept_loss,
+            new_metadata=new_metadata,
+            journals=journals,
         )
 
 
 def _repair(
-    session: Session, *, yes: bool, dry_run: bool, accept_loss: bool, new_metadata: bool
+    session: Session,
+    *,
+    yes: bool,
+    dry_run: bool,
+    accept_loss: bool,
+    new_metadata: bool,
+    journals: int | None,
 ) -> None:
     from woodpecker.app.client import allowing_lost_metadata
     from woodpecker.app.repair.store import apply_repair, plan_repair
@@ -79,7 +100,10 @@ def _repair(
         # A read-only client could not open a store whose SQLite file is missing.
         plan = session.with_client(
             lambda client: plan_repair(
-                client.environment, accept_loss=accept_loss, new_metadata=new_metadata
+                client.environment,
+                accept_loss=accept_loss,
+                new_metadata=new_metadata,
+                journals=journals,
             ),
             reads=bool(session.config["read_only"]),
         )
@@ -106,9 +130,15 @@ def _repair(
 
 
 def _resume(session: Session, patterns: list[str]) -> None:
+    from woodpecker.app.repair.finding import check_all
     from woodpecker.app.repair.log_holds import resume_retention
 
-    names = session.with_client(lambda client: resume_retention(client.environment, patterns))
+    async def work(client: Client) -> list[str]:
+        # Old metadata lacks logs and pauses, and may have a retention that must not apply.
+        await check_all(client.environment)
+        return await resume_retention(client.environment, patterns)
+
+    names = session.with_client(work)
     lines = [f"the retention of log {name!r} applies again" for name in names]
     session.report({"resumed": names}, "\n".join(lines) or "no retention was paused")
 
