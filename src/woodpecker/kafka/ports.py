@@ -165,8 +165,8 @@ class Topics(Protocol):
             confirm: spend a read of the store to rule out the answer of a replaced coordinator.
         """
 
-    async def find(self, names: Sequence[str]) -> Sequence[Topic]:
-        """Return the named topics that exist, according to stored metadata and not to a cache."""
+    async def find(self, names: Sequence[str], *, for_offsets: bool = False) -> Sequence[Topic]:
+        """Return the named topics that exist now. ``for_offsets`` allows outdated leaders [C642]."""
 
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
         """Return the partitions of every channel under a prefix, even if Kafka cannot name it."""

@@ -170,7 +170,7 @@ class MemoryLog:
     async def list(self, *, confirm=False):
         return [self._topic(name) for name in sorted(self.by_name)]
 
-    async def find(self, names):
+    async def find(self, names, *, for_offsets=False):
         return [self._topic(name) for name in names if name in self.by_name]
 
     async def create(self, name, partitions, settings, replication_factor=1):

@@ -62,7 +62,7 @@ async def test_a_commit_that_is_slow_to_check_is_not_overtaken(monkeypatch):
         await wire.create("t")
         find, delays = service.context.topics.find, [1]
 
-        async def slow_once(names):
+        async def slow_once(names, **_):
             await asyncio.sleep(delays.pop() if delays else 0)
             return await find(names)
 
@@ -186,7 +186,7 @@ async def test_a_member_stays_while_its_heartbeat_waits_behind_a_slow_request(
         wire, heartbeat = await join(service)
         find, delays = service.context.topics.find, [53.5]
 
-        async def slow_once(names):
+        async def slow_once(names, **_):
             await asyncio.sleep(delays.pop() if delays else 0)
             return await find(names)
 

@@ -273,8 +273,8 @@ class SeenTopics:
     async def list(self, *, confirm: bool = False) -> Sequence[Topic]:
         return self._seen(await self._topics.list(confirm=confirm))
 
-    async def find(self, names: Sequence[str]) -> Sequence[Topic]:
-        return self._seen(await self._topics.find(names))
+    async def find(self, names: Sequence[str], *, for_offsets: bool = False) -> Sequence[Topic]:
+        return self._seen(await self._topics.find(names, for_offsets=for_offsets))
 
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
         # Hidden topics count towards quotas too. The client never sees this result.

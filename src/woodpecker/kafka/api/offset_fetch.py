@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from woodpecker.kafka.api.commits import all_vcids
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, sees_offsets, topic_error
 from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
@@ -80,13 +79,18 @@ async def _look_up(
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     groups = context.groups
     offsets = await (groups.stable if is_stable else groups.committed)(request.group_id)
+    names = list(asked)
     if request.topics is None:
-        topics = await context.topics.find(
-            await context.topic_names.of(offsets, all_topics(context))
-        )
-    else:
-        topics = await context.topics.find(list(asked))
-    vcids = all_vcids([topic for topic in topics if sees_offsets(context, topic.name)])
+        names = await context.topic_names.of(offsets, all_topics(context))
+    topics = await context.topics.find(names, for_offsets=True)
+    # Each member of a large group asks for only a few of a topic's partitions.
+    vcids = {
+        (topic.name, index): topic.partitions[index].vcid
+        for topic in topics
+        if sees_offsets(context, topic.name)
+        for index in asked.get(topic.name, range(len(topic.partitions)))
+        if 0 <= index < len(topic.partitions)
+    }
     # A topic that grants hide from the client has no offset, like one that does not exist.
     checked = asked if permissions_of(context).has_only_acls else [topic.name for topic in topics]
     errors = {

@@ -44,7 +44,8 @@ def start_backend(
     coordinator.start()
     parts.push_async_callback(coordinator.close)
     partitions = LedPartitions(node, settings)
-    topics = ChannelTopics(env, node.catalog.copy)
+    topics = ChannelTopics(env, node.catalog.copy, node.catalog.read)
+    parts.push_async_callback(topics.close)
     return RequestContext(
         session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,

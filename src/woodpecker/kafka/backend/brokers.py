@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.kafka.context import BrokerAddress
+from woodpecker.runtime.shared import SharedQuestions
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.moves import Moves
@@ -62,7 +63,8 @@ class BrokerList:
         self._records = records
         self._env = env
         self._node = node
-        self._probe = ReachabilityProbe(records, env.dialer, here="")
+        probe = ReachabilityProbe(records, env.dialer, here="")
+        self._reach = SharedQuestions(env.runtime, probe.reach)
         self._moves = Moves(env.routing, env.runtime)
         self._known = KafkaBrokers(cluster="")
         self._addresses: Sequence[tuple[str, str, int]] = ()
@@ -182,7 +184,7 @@ class BrokerList:
             return True
         entries = self._env.routing.map.entries.values()
         address = next((entry.address for entry in entries if entry.node == node), "")
-        return bool(address) and (await self._probe.reach(address)).is_there
+        return bool(address) and (await self._reach(address)).is_there
 
     async def _wait_for_refresh(self) -> None:
         now_ms = self._env.runtime.monotonic_ms()

@@ -61,6 +61,14 @@ def is_complete(own: CatalogVersion, latest: int, wanted: CatalogVersion) -> boo
     return own.epoch == wanted.epoch and own.changes >= max(latest, wanted.changes)
 
 
+def has_same_partitions(copied: tuple[int, int], stored: tuple[int, int]) -> bool:
+    """Whether a whole copy of any age has a topic's partitions, so that they need no reads [C642].
+
+    Both arguments are the vcid of partition 0, which is never reused, and the number of partitions.
+    """
+    return copied == stored
+
+
 class ChangeList:
     """Lists the names of channels in the order of their changes, and has every existing one."""
 

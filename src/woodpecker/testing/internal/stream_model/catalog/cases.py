@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.stream_model.catalog import copying, fencing
+from woodpecker.testing.internal.stream_model.catalog import committing, copying, fencing
 
 _FENCING = {
     "a replaced coordinator may write the head": fencing.Rules(claimed=lambda head, _: head),
@@ -22,12 +22,20 @@ _COPYING = {
     "the first reply is taken for all changes": copying.Rules(is_complete=lambda *_: True),
     "a copy outlives its coordinator": copying.Rules(starts_empty=False),
 }
+_COMMITTING = {
+    "a commit takes the answer to an earlier question": committing.Rules(joins_open_question=True),
+    "a silent coordinator is replaced by the copy": committing.Rules(reads_store=False),
+    "a topic of the same size is taken for the same": committing.Rules(
+        has_same_partitions=lambda copied, stored: copied[1] == stored[1]
+    ),
+}
 
 CATALOG = cases.Part(
     name="stream-catalog",
     worlds=(
         cases.World(name="three coordinators and one channel", make=fencing.FencingModel),
         cases.World(name="two requests and one copy", make=copying.CopyingModel),
+        cases.World(name="commits to a recreated topic", make=committing.CommittingModel),
     ),
     mutants=(
         *(
@@ -37,6 +45,10 @@ CATALOG = cases.Part(
         *(
             cases.Mutant(name=name, make=partial(copying.CopyingModel, rules))
             for name, rules in _COPYING.items()
+        ),
+        *(
+            cases.Mutant(name=name, make=partial(committing.CommittingModel, rules))
+            for name, rules in _COMMITTING.items()
         ),
     ),
 )
