@@ -49,6 +49,14 @@ def matcher(pattern: str) -> Callable[[str], bool]:
     return lambda name: compiled.fullmatch(name) is not None
 
 
+def pattern_matches(pattern: str, name: str) -> bool:
+    """Return whether a stored pattern matches. Another member may have accepted it, with RE2."""
+    try:
+        return matcher(pattern)(name)
+    except KafkaRefusal:
+        return False
+
+
 @dataclass(frozen=True, slots=True)
 class _Found:
     topics: Sequence[MatchedTopic]

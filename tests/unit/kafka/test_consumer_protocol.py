@@ -147,8 +147,8 @@ async def test_members_that_join_together_share_a_write(monkeypatch):
         assert sum(writes) == 50
         assert len(writes) <= 3
         assert sorted(await settle(*members))[-5:] == [0, 1, 1, 1, 1]
-        # Only the first member and the three that take over from it are written again.
-        assert sum(writes) == 50 + 2 + 3
+        # They have shared a target too, so no partition moves afterwards.
+        assert sum(writes) == 50
 
 
 @on_virtual_time

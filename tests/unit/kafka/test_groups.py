@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
-from woodpecker.kafka.groups.rules import step
+from woodpecker.kafka.groups.rules import ClassicRules
 from woodpecker.kafka.groups.values import (
     Beat,
     Event,
@@ -38,7 +39,9 @@ class Coordinator:
 
     def take(self, event: Event) -> object:
         """The answer, if there is one yet."""
-        self.group, effects = step(self.group, event, self.now_ms, first_wait_ms=0)
+        rules = ClassicRules(self.group, first_wait_ms=0)
+        effects = rules.step([event], self.now_ms)
+        self.group = rules.group
         for effect in effects:
             match effect:
                 case Record(generation=generation):
@@ -85,7 +88,7 @@ def leaves(group: Coordinator) -> None:
 
 def dies(group: Coordinator) -> None:
     members = group.group.members
-    silent = replace(members["b"], dead_ms=group.now_ms)
+    silent = structs.replace(members["b"], dead_ms=group.now_ms)
     group.group = replace(group.group, members={**members, "b": silent})
     group.take(Tick())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from woodpecker.kafka.api.group_access import (
@@ -196,25 +197,30 @@ async def _topics(
 
     Raises: KafkaRefusal.
     """
-    members = context.coordinator.find(request.group_id).consumers.members
-    known = members.get(request.member_id)
+    running = context.coordinator.find(request.group_id)
+    known = running.consumers.members.get(request.member_id)
     if request.member_epoch == JOIN:
         known = GroupMember(id="")
     elif known is None or request.member_epoch < JOIN:
         return None, {}
     names, pattern = settings.get("names", known.names), settings.get("pattern", known.pattern)
     is_new = (names, pattern) != (known.names, known.pattern)
+    match = partial(
+        context.topic_matcher.match, names, pattern, all_topics(context), context.runtime
+    )
     try:
         async with asyncio.timeout(None if is_new else LOOKUP_WAIT_S):
-            found = await context.topic_matcher.match(
-                names, pattern, all_topics(context), context.runtime, is_new=is_new
-            )
+            found = await match(is_new=is_new)
+            # A member with another subscription may have had a newer lookup [C654].
+            expected = running.consumers.expected.get(known.id)
+            if expected is not None and expected != tuple(found):
+                found = await match(is_new=True)
     except (KafkaRefusal, TimeoutError):
         if is_new:
             raise
         return None, {}  # the group goes on while the store is unreachable
     topics = tuple(topic for topic in found if may_subscribe(context, topic[0], names))
-    if not request.rack_id and not any(member.rack for member in members.values()):
+    if not request.rack_id and not running.has_racks:
         return topics, {}
     zones = await _leader_zones(context, names, pattern)
     return topics, {vcid: zones[vcid] for _, vcid, _ in topics if vcid in zones}

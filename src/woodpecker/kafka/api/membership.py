@@ -148,7 +148,7 @@ async def join_group(context: RequestContext, request: JoinGroupRequest) -> Join
 async def _ask(
     context: RequestContext,
     group: str,
-    make: Callable[[int], Join | Sync | Beat | Leave],
+    make: Callable[[int], Join | Sync | Leave],
     failed: Callable[[Error], Answer],
     changing: str | None = None,
     *,
@@ -205,6 +205,7 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
 
 async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
     """Keep the member's session alive. The response tells it when a rebalance is under way."""
+    name, member = request.group_id, request.member_id
     topics: tuple[MatchedTopic, ...] = ()
 
     def make(call: int) -> Beat:
@@ -218,23 +219,28 @@ async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> Heart
 
     # It joins the group's events before anything is awaited, so it keeps its place among them.
     context.session.free_connection()
-    error = await _ask(context, request.group_id, make, Error, staying=request.member_id)
-    if not error and (topics := await _watched_topics(context, request)):
-        error = await _ask(context, request.group_id, make, Error)
+    if not name:
+        return HeartbeatResponse(error_code=Error.INVALID_GROUP_ID)
+    try:
+        check_group(context, name)
+        running = context.coordinator.find(name)
+        running.watch(member, context.session.heartbeats)
+        error = await running.ask(make)
+        watched = () if error else running.topics_watched_for(member)
+        if watched and (topics := await _look_up(context, watched)):
+            error = await context.coordinator.find(name).ask(make)
+    except KafkaRefusal as refused:
+        error = group_error_of(refused)
+    assert isinstance(error, Error)
     return HeartbeatResponse(error_code=error)
 
 
-async def _watched_topics(
-    context: RequestContext, request: HeartbeatRequest
-) -> tuple[MatchedTopic, ...]:
-    """Look up the topics that the coordinator watches for this member, if that is possible now."""
+async def _look_up(context: RequestContext, watched: tuple[str, ...]) -> tuple[MatchedTopic, ...]:
+    """Look up the topics that the coordinator watches, if that is possible now."""
     try:
-        group = context.coordinator.find(request.group_id).group
-        if not group.watched or group.leader != request.member_id:
-            return ()
         async with asyncio.timeout(LOOKUP_WAIT_S):
             found = await context.topic_matcher.match(
-                group.watched, "", all_topics(context), context.runtime, is_new=False
+                watched, "", all_topics(context), context.runtime, is_new=False
             )
     except (KafkaRefusal, TimeoutError):
         return ()

@@ -4,8 +4,9 @@ The coordinator computes a target assignment, and each heartbeat moves one membe
 member is first told to release what it must not keep. Once it has, it gets those of its target
 partitions that nobody else owns [C80].
 
-``step`` returns the next state, the changes to record, and the reply. The changes must be durable
-before the reply is sent [C79].
+``ConsumerRules.step`` takes the events that have arrived together, and returns the changes to record
+and the replies. The changes must be durable before the replies are sent [C79]. A step first notes
+who joins, leaves or subscribes, then computes at most one target, and then moves members [C653].
 
 Unlike in Kafka, a member's epoch changes only when it gains or releases partitions. A rebalance
 therefore writes nothing for members that it does not affect, and does not abort their transactions.
@@ -13,13 +14,21 @@ therefore writes nothing for members that it does not affect, and does not abort
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterable, Mapping
 from dataclasses import field, replace
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from woodpecker.kafka.groups.assignors import Target, assign
 from woodpecker.kafka.groups.locality import LeaderZones, newer_zones
+from woodpecker.kafka.groups.topic_changes import (
+    Matches,
+    TopicChanges,
+    Topics,
+    changes_in,
+    expected_after,
+)
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Leave, Tick
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
@@ -44,6 +53,7 @@ class Consumers:
 
     Attributes:
         target: What each member should end up with.
+        expected: The topics that the target assumes for members that have yet to find them [C654].
         zones: Where the subscribed partitions are led. Only groups with racks track this.
         session_ends_ms: When each member is removed unless it sends a heartbeat.
         release_by_ms: When each member that must release partitions is removed unless it has.
@@ -53,6 +63,7 @@ class Consumers:
     epoch: int = 0
     members: Mapping[str, GroupMember] = field(default_factory=dict)
     target: Target = field(default_factory=dict)
+    expected: Mapping[str, Topics] = field(default_factory=dict)
     zones: LeaderZones = field(default_factory=dict)
     session_ends_ms: Mapping[str, float] = field(default_factory=dict)
     release_by_ms: Mapping[str, float] = field(default_factory=dict)
@@ -60,8 +71,7 @@ class Consumers:
     heartbeat_ms: int = HEARTBEAT_MS
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Heartbeat:
+class Heartbeat(Struct, frozen=True, kw_only=True):
     """A ConsumerGroupHeartbeat request. None means that a value has not changed.
 
     Attributes:
@@ -75,14 +85,13 @@ class Heartbeat:
     member: str
     epoch: int
     instance: str = ""
-    settings: Mapping[str, object] = field(default_factory=dict)
+    settings: Mapping[str, object] = {}
     topics: tuple[MatchedTopic, ...] | None = None
     zones: LeaderZones | None = None
     owned: frozenset[Partition] | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class Answer(Struct, frozen=True, kw_only=True):
     """The reply to a heartbeat. ``assigned`` is None if the member already knows its partitions."""
 
     error: Error = Error.NONE
@@ -92,7 +101,7 @@ class Answer:
 
 
 Change = GroupMember | str  # a member's new state, or the id of one that is removed
-Step = tuple[Consumers, tuple[Change, ...], Answer]
+Event = Heartbeat | Leave | Tick  # with a LeaveGroup request, tools remove members
 
 
 def restored(
@@ -119,11 +128,6 @@ def restored(
     )
 
 
-def next_ms(group: Consumers) -> float | None:
-    """Return when a ``Tick`` may remove a member, or None if there are none."""
-    return min((*group.session_ends_ms.values(), *group.release_by_ms.values()), default=None)
-
-
 def may_commit(group: Consumers, member: str, epoch: int, *, is_transactional: bool) -> Error:
     """Return why a commit to a group that has members is refused, or NONE [C81]."""
     if is_transactional and epoch < 0 and not member:
@@ -145,38 +149,113 @@ def state_of(group: Consumers) -> str:
     return "Stable" if is_stable else "Reconciling"
 
 
-def excused(group: Consumers, held_ms: Mapping[str, float]) -> Consumers:
-    """Let the sessions of members run from the time until which their heartbeats were held."""
-    ends_ms = dict(group.session_ends_ms)
-    for key, at_ms in held_ms.items():
-        ends_ms[key] = max(ends_ms[key], at_ms + group.session_ms)
-    return replace(group, session_ends_ms=ends_ms)
+class ConsumerRules:
+    """Applies events to its own copy of a group.
 
+    Attributes:
+        group: The current state. Its mappings change in place.
+        rack_count: How many members have named their rack.
+    """
 
-def step(group: Consumers, event: Heartbeat | Leave | Tick, now_ms: float) -> Step:
-    """Apply one event. ``Leave`` is a LeaveGroup request, with which tools remove members."""
-    rules = Rules(group, now_ms)
-    answer = rules.take(event)
-    return rules.group, tuple(rules.changes), answer
+    def __init__(self, group: Consumers, matches: Matches) -> None:
+        self._members, self._expected = dict(group.members), dict(group.expected)
+        self._sessions, self._releases = dict(group.session_ends_ms), dict(group.release_by_ms)
+        self.group = replace(
+            group,
+            members=self._members,
+            expected=self._expected,
+            session_ends_ms=self._sessions,
+            release_by_ms=self._releases,
+        )
+        self.rack_count = 0
+        self._matches = matches
+        self._holders: dict[str, GroupMember] = {}  # by instance
+        self._owners: dict[Partition, str] = {}
+        for member in self._members.values():
+            self._index(member)
+        self._topics = _topics_of(self._members.values())
+        self._due_ms = self._first_deadline_ms()
+        self._now_ms = 0.0
+        # These describe the current step. A draft is a member that waits for the step's target.
+        self._changes: list[Change] = []
+        self._drafts: dict[str, GroupMember] = {}
+        self._newcomer_count = 0
+        self._topic_changes: TopicChanges = {}
+        self._needs_target = False
 
+    @property
+    def due_ms(self) -> float | None:
+        """The time before which no ``Tick`` is needed, or None if the group has no members."""
+        return self._due_ms if self._members else None
 
-class Rules:
-    """Carries out one step. ``group`` and ``changes`` are its result."""
+    def step(self, events: Iterable[Event], now_ms: float) -> tuple[list[Change], list[Answer]]:
+        """Apply events in order, and return the changes and an answer for each that was applied.
 
-    def __init__(self, group: Consumers, now_ms: float) -> None:
-        self.group = group
-        self.changes: list[Change] = []
+        A second event of one member ends the step, because it depends on the answer to the first.
+        """
+        self._now_ms, self._changes, self._drafts = now_ms, [], {}
+        self._newcomer_count, self._topic_changes, self._needs_target = 0, {}, False
+        results: list[Answer | Heartbeat] = []
+        instances: set[str] = set()
+        for event in events:
+            if isinstance(event, Tick):
+                if self._drafts:
+                    break
+            elif self._has_draft(event) or event.instance in instances:
+                break
+            elif event.instance:
+                instances.add(event.instance)
+            results.append(self._take(event))
+        if self._needs_target:
+            self._retarget()
+        answers = [one if isinstance(one, Answer) else self._move(one) for one in results]
+        return self._changes, answers
+
+    def renew(self, event: Heartbeat, now_ms: float) -> Answer | None:
+        """Answer a heartbeat that only renews a session, or return None if it needs a step [C651]."""
+        member = self._members.get(event.member)
+        if member is None or not JOIN < event.epoch == member.epoch:
+            return None
+        is_unchanged = (
+            not (event.settings or member.revoking or member.id in self._expected)
+            and event.instance in ("", member.instance)
+            and event.topics in (None, member.topics)
+            and member.assigned == self.group.target[member.id]
+            and (event.owned is None or event.owned == set(member.assigned))
+            and not (event.zones and newer_zones(self.group.zones, event.zones))
+        )
+        if not is_unchanged:
+            return None
         self._now_ms = now_ms
+        return self._answer(member, tells_assignment=False)
 
-    def take(self, event: Heartbeat | Leave | Tick) -> Answer:
-        """Apply the event and return the reply."""
+    def excuse(self, held_ms: Mapping[str, float]) -> None:
+        """Let the sessions of members run from the time until which their heartbeats were held."""
+        for key, at_ms in held_ms.items():
+            self._sessions[key] = max(self._sessions[key], at_ms + self.group.session_ms)
+
+    def note_written(self, now_ms: float) -> None:
+        """Extend the sessions of those who have waited for the last step's records [C652]."""
+        self.excuse(dict.fromkeys(self._drafts, now_ms))
+
+    # --- before the target: who is a member, and what each subscribes to ---
+
+    def _has_draft(self, event: Heartbeat | Leave) -> bool:
+        holder = self._holders.get(event.instance)
+        return event.member in self._drafts or (holder is not None and holder.id in self._drafts)
+
+    def _take(self, event: Event) -> Answer | Heartbeat:
+        """Return the answer, or the heartbeat if its answer depends on the target."""
         if isinstance(event, Tick):
-            timers = (*self.group.session_ends_ms.items(), *self.group.release_by_ms.items())
-            self._remove(*dict.fromkeys(key for key, due_ms in timers if due_ms <= self._now_ms))
+            timers = (*self._sessions.items(), *self._releases.items())
+            for key in dict.fromkeys(key for key, due_ms in timers if due_ms <= self._now_ms):
+                self._remove(key)
+            self._due_ms = self._first_deadline_ms()
             return Answer()
         if isinstance(event, Heartbeat) and event.epoch == JOIN:
             return self._join(event)
-        member = self._holder(event.instance) if event.instance else self._member(event.member)
+        holder = self._holders.get(event.instance)
+        member = holder if event.instance else self._members.get(event.member)
         if member is None:
             return Answer(error=Error.UNKNOWN_MEMBER_ID)
         if event.member and event.member != member.id:
@@ -189,49 +268,78 @@ class Rules:
         self._remove(member.id)
         return Answer(epoch=LEAVE)
 
-    def _member(self, key: str) -> GroupMember | None:
-        return self.group.members.get(key)
-
-    def _holder(self, instance: str) -> GroupMember | None:
-        return next((one for one in self.group.members.values() if one.instance == instance), None)
-
-    def _join(self, event: Heartbeat) -> Answer:
+    def _join(self, event: Heartbeat) -> Answer | Heartbeat:
         """Admit a member. One that joins again has dropped its partitions, but gets them back."""
-        holder = self._holder(event.instance) if event.instance else None
+        holder = self._holders.get(event.instance)
         if holder is not None and holder.id != event.member and holder.epoch != AWAY:
             return Answer(error=Error.UNRELEASED_INSTANCE_ID)
-        before = holder or self._member(event.member)
-        if before is None and len(self.group.members) >= MEMBERS_MAX:
+        before = holder or self._members.get(event.member)
+        if before is None and len(self._members) + self._newcomer_count >= MEMBERS_MAX:
             return Answer(error=Error.GROUP_MAX_SIZE_REACHED)
         if before is not None and before.id != event.member:
-            self._forget(before.id)
+            self._remove(before.id)
         assigned = () if before is None else before.assigned
         new = GroupMember(id=event.member, instance=event.instance, assigned=assigned)
-        member = _updated(new, event)
+        member = self._drafts[new.id] = _updated(new, event)
+        self._newcomer_count += member.id not in self._members
         self._learn_zones(event)
-        self._retarget({**self.group.members, member.id: member})
-        target, epoch = self.group.target[member.id], self.group.epoch + 1
-        member = structs.replace(
-            member,
-            epoch=epoch,
-            previous_epoch=epoch,
-            oldest_epoch=epoch,
-            assigned=self.available(member, target),
-        )
-        self._store(member)
-        return self._answer(member, tells_assignment=True)
+        self._subscribe(member)
+        return event
 
-    def _continue(self, before: GroupMember, event: Heartbeat) -> Answer:
+    def _continue(self, before: GroupMember, event: Heartbeat) -> Answer | Heartbeat:
         """Handle the heartbeat of a member that has joined."""
-        is_current = event.epoch == before.epoch
-        if not is_current and not _has_missed_answer(before, event):
+        if event.epoch != before.epoch and not _has_missed_answer(before, event):
             return Answer(error=Error.FENCED_MEMBER_EPOCH)
-        member = _updated(before, event)
-        has_moved = self._learn_zones(event)
-        if has_moved or (member.topics, member.assignor) != (before.topics, before.assignor):
-            self._retarget({**self.group.members, member.id: member})
+        member = self._drafts[before.id] = _updated(before, event)
+        if self._learn_zones(event) or member.assignor != before.assignor:
+            self._needs_target = True
+        if (member.names, member.pattern) != (before.names, before.pattern):
+            self._subscribe(member)
+        elif event.topics is not None:
+            expected = self._expected.pop(member.id, before.topics)
+            if member.topics != expected:
+                self._topic_changes |= changes_in(member.topics, before.topics, expected)
+                self._needs_target = True
+        return event
+
+    def _subscribe(self, member: GroupMember) -> None:
+        """Note a new subscription, whose lookup may be the first to have found a topic."""
+        self._expected.pop(member.id, None)
+        self._topic_changes |= {one[0]: one for one in member.topics if one not in self._topics}
+        self._needs_target = True
+
+    def _retarget(self) -> None:
+        members = self._members | self._drafts
+        if self._topic_changes:
+            self._expected = expected_after(
+                self._topic_changes, members.values(), self._expected, self._matches
+            )
+        for key, topics in self._expected.items():
+            members[key] = structs.replace(members[key], topics=topics)
+        self._topics = _topics_of(members.values())
+        subscribed = {vcid for _, vcid, _ in self._topics}
+        zones = {vcid: topic for vcid, topic in self.group.zones.items() if vcid in subscribed}
+        target = assign(members.values(), zones)
+        self.group = replace(self.group, target=target, zones=zones, expected=self._expected)
+
+    # --- after the target: each member's next partitions ---
+
+    def _move(self, event: Heartbeat) -> Answer:
+        member = self._drafts[event.member]
+        if event.epoch == JOIN:
+            epoch = self.group.epoch + 1
+            member = structs.replace(
+                member,
+                epoch=epoch,
+                previous_epoch=epoch,
+                oldest_epoch=epoch,
+                assigned=self.available(member, self.group.target[member.id]),
+            )
+            self._store(member)
+            return self._answer(member, tells_assignment=True)
+        before = self._members[member.id]
         # A heartbeat with the previous epoch may be an old one, so it proves no release.
-        if is_current:
+        if event.epoch == before.epoch:
             member = self._reconciled(member, event.owned)
         if member != before:
             self._store(member)
@@ -273,16 +381,15 @@ class Rules:
         self, member: GroupMember, target: tuple[Partition, ...]
     ) -> tuple[Partition, ...]:
         """Return those of the target partitions that no other member owns [C80]."""
-        free = set(target)
-        for other in self.group.members.values():
-            if other.id != member.id:
-                free.difference_update(other.assigned, other.revoking)
-        return tuple(sorted(free))
+        if member.id in self._expected:
+            # Its user may not be allowed to read the other topics [C654].
+            readable = {vcid for _, vcid, _ in member.topics}
+            target = tuple(one for one in target if one[0] in readable)
+        return tuple(one for one in target if self._owners.get(one, member.id) == member.id)
 
     def _answer(self, member: GroupMember, *, tells_assignment: bool) -> Answer:
         group = self.group
-        sessions = {**group.session_ends_ms, member.id: self._now_ms + group.session_ms}
-        self.group = replace(group, session_ends_ms=sessions)
+        self._start_timer(self._sessions, member.id, group.session_ms)
         interval_ms = group.heartbeat_ms
         if member.assigned != group.target[member.id]:
             waiting_ms = max(WAITING_HEARTBEAT_MS, WAITING_MS_PER_MEMBER * len(group.members))
@@ -290,45 +397,47 @@ class Rules:
         assigned = member.assigned if tells_assignment else None
         return Answer(epoch=member.epoch, interval_ms=interval_ms, assigned=assigned)
 
+    # --- small changes ---
+
     def _store(self, member: GroupMember) -> None:
-        group, before = self.group, self._member(member.id)
-        deadlines = dict(group.release_by_ms)
+        before = self._members.get(member.id)
         if not member.revoking:
-            deadlines.pop(member.id, None)
+            self._releases.pop(member.id, None)
         elif before is None or before.revoking != member.revoking:
-            deadlines[member.id] = self._now_ms + member.rebalance_timeout_ms
-        self.group = replace(
-            group,
-            epoch=max(group.epoch, member.epoch),
-            members={**group.members, member.id: member},
-            release_by_ms=deadlines,
-        )
-        self.changes.append(member)
+            self._start_timer(self._releases, member.id, member.rebalance_timeout_ms)
+        if before is not None:
+            self._unindex(before)
+        self._index(member)
+        self._members[member.id] = member
+        if member.epoch > self.group.epoch:
+            self.group = replace(self.group, epoch=member.epoch)
+        self._changes.append(member)
 
-    def _remove(self, *keys: str) -> None:
-        if keys:
-            self._forget(*keys)
-            self._retarget(self.group.members)
+    def _remove(self, key: str) -> None:
+        self._unindex(self._members.pop(key))
+        for table in (self._sessions, self._releases, self._expected):
+            table.pop(key, None)
+        self._changes.append(key)
+        self._needs_target = True
 
-    def _forget(self, *keys: str) -> None:
-        group = self.group
-        members, sessions = dict(group.members), dict(group.session_ends_ms)
-        deadlines = dict(group.release_by_ms)
-        for key in keys:
-            del members[key], sessions[key]
-            deadlines.pop(key, None)
-        self.group = replace(
-            group, members=members, session_ends_ms=sessions, release_by_ms=deadlines
-        )
-        self.changes += keys
+    def _index(self, member: GroupMember) -> None:
+        self.rack_count += bool(member.rack)
+        self._owners.update(dict.fromkeys(member.assigned + member.revoking, member.id))
+        if member.instance:
+            self._holders[member.instance] = member
 
-    def _retarget(self, members: Mapping[str, GroupMember]) -> None:
-        zones = self.group.zones
-        if zones:
-            subscriptions = {member.topics for member in members.values()}
-            subscribed = {vcid for topics in subscriptions for _, vcid, _ in topics}
-            zones = {vcid: topic for vcid, topic in zones.items() if vcid in subscribed}
-        self.group = replace(self.group, target=assign(members.values(), zones), zones=zones)
+    def _unindex(self, member: GroupMember) -> None:
+        self.rack_count -= bool(member.rack)
+        self._holders.pop(member.instance, None)
+        for partition in member.assigned + member.revoking:
+            self._owners.pop(partition, None)
+
+    def _start_timer(self, timers: dict[str, float], key: str, after_ms: int) -> None:
+        timers[key] = self._now_ms + after_ms
+        self._due_ms = min(self._due_ms, timers[key])
+
+    def _first_deadline_ms(self) -> float:
+        return min((*self._sessions.values(), *self._releases.values()), default=math.inf)
 
     def _learn_zones(self, event: Heartbeat) -> bool:
         """Remember where partitions are led, and return whether any has changed its zone."""
@@ -337,6 +446,10 @@ class Rules:
         if newer:
             self.group = replace(self.group, zones={**known, **newer})
         return any(vcid not in known or known[vcid].zones != newer[vcid].zones for vcid in newer)
+
+
+def _topics_of(members: Iterable[GroupMember]) -> set[MatchedTopic]:
+    return {topic for topics in {member.topics for member in members} for topic in topics}
 
 
 def _updated(member: GroupMember, event: Heartbeat) -> GroupMember:

@@ -107,7 +107,8 @@ def member_records(group: str, member: GroupMember) -> Iterator[SetMember]:
 def after_record(before: ConsumerGroup, record: MemberRecord) -> ConsumerGroup:
     """Return the row after a record. The parts of one member follow each other in the log."""
     if isinstance(record, RemoveMember):
-        members = {key: one for key, one in before.members.items() if key != record.member}
+        members = before.members.copy()
+        members.pop(record.member, None)
         return ConsumerGroup(epoch=before.epoch, members=members)
     member, begun = record.member, before.partial
     if record.part and begun is not None:

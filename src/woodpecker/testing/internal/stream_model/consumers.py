@@ -7,15 +7,24 @@ that keeps running can write nothing, so it only repeats what clients know. Part
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import permutations
+from operator import eq
 from typing import Any, NamedTuple
 
 from msgspec import structs
 
 from woodpecker.kafka.groups import consumer
-from woodpecker.kafka.groups.consumer import JOIN, LEAVE, Answer, Consumers, Heartbeat, Rules
+from woodpecker.kafka.groups.consumer import (
+    JOIN,
+    LEAVE,
+    Answer,
+    ConsumerRules,
+    Consumers,
+    Heartbeat,
+)
 from woodpecker.kafka.groups.values import Tick
 from woodpecker.streaming.core.groups.members import (
     ConsumerGroup,
@@ -53,6 +62,7 @@ class State(NamedTuple):
     clients: tuple[Client, ...]
     delayed: tuple[int, int, Partitions] | None  # its client, epoch and owned partitions
     faults: int
+    has_two_owners: bool = False  # in the log, after some record of a step
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,11 +71,12 @@ class Setup:
 
     clients: int = 3
     faults: int = 0
-    rules: Callable[[Consumers, float], Rules] = Rules
+    rules: type[ConsumerRules] = ConsumerRules
+    shares_steps: bool = False
     answers_before_record: bool = False
 
 
-class AssignsBeforeRelease(Rules):
+class AssignsBeforeRelease(ConsumerRules):
     """Mutant: a partition is free as soon as its owner has been told to release it."""
 
     def available(
@@ -75,11 +86,19 @@ class AssignsBeforeRelease(Rules):
         return tuple(one for one in target if not any(one in other.assigned for other in others))
 
 
-class KeepsOldEpochs(Rules):
+class KeepsOldEpochs(ConsumerRules):
     """Mutant: a release does not fence the commits that were sent before it."""
 
     def released(self, member: GroupMember) -> GroupMember:
         return structs.replace(member, revoking=())
+
+
+class RecordsOutOfOrder(ConsumerRules):
+    """Mutant: a shared write may have a partition's new owner before its release."""
+
+    def step(self, *arguments: Any, **options: Any) -> Any:
+        changes, answers = super().step(*arguments, **options)
+        return changes[::-1], answers
 
 
 class ConsumerModel(Model[State]):
@@ -95,6 +114,8 @@ class ConsumerModel(Model[State]):
         """No partition has two owners. A member that was removed owns nothing: it cannot commit."""
         if any(client.epoch > state.epoch for client in state.clients):
             return "a member was given partitions that the next coordinator does not know of"
+        if state.has_two_owners:
+            return "a crash between the records of a step would leave a partition with two owners"
         group, seen = _thawed(state), set[Partition]()
         for number, client in enumerate(state.clients):
             may_write: set[Partition] = set()
@@ -117,11 +138,25 @@ class ConsumerModel(Model[State]):
             if state.faults:
                 for move, faulty in self._faults(state, number, after, answer):
                     yield f"{number} {move}", faulty._replace(faults=state.faults - 1)
+        if self.setup.shares_steps:
+            yield from self._shared_steps(state)
         if state.delayed is not None:
             after, _ = self._step(state, _heartbeat(*state.delayed))
             yield "the delayed heartbeat arrives", after._replace(delayed=None)
         if state.faults:
             yield "the coordinator is replaced", _restored(state)._replace(faults=state.faults - 1)
+
+    def _shared_steps(self, state: State) -> Iterator[tuple[str, State]]:
+        """Yield the steps in which two heartbeats share a target and a write [C653]."""
+        for pair in permutations(enumerate(state.clients), 2):
+            events = [_heartbeat(number, one.epoch, one.owned) for number, one in pair]
+            after, answers = self._apply(state, events)
+            move = f"{pair[0][0]} and {pair[1][0]} send heartbeats together"
+            if state.faults:
+                yield f"{move}, and miss the responses", after._replace(faults=state.faults - 1)
+            for (number, client), answer in zip(pair, answers, strict=True):
+                after = _with(after, number, _told(client, answer))
+            yield move, after
 
     def _faults(
         self, state: State, number: int, after: State, answer: Answer
@@ -141,17 +176,26 @@ class ConsumerModel(Model[State]):
             yield "leaves", _with(left, number, Client(late_commit=(client.epoch, client.owned)))
 
     def _step(self, state: State, event: Heartbeat | Tick, due: str = "") -> tuple[State, Answer]:
-        """Apply an event at the time when the session of the member ``due`` ends."""
+        after, (answer,) = self._apply(state, [event], due)
+        return after, answer
+
+    def _apply(
+        self, state: State, events: Sequence[Heartbeat | Tick], due: str = ""
+    ) -> tuple[State, list[Answer]]:
+        """Apply events at the time when the session of the member ``due`` ends."""
         sessions = {one.id: float(one.id != due) for one in state.members}
-        rules = self.setup.rules(replace(_thawed(state), session_ends_ms=sessions), 0.0)
-        answer, stored = rules.take(event), _stored(state)
-        for change in rules.changes:
+        rules = self.setup.rules(replace(_thawed(state), session_ends_ms=sessions), eq)
+        (changes, answers), stored = rules.step(events, 0.0), _stored(state)
+        for change in changes:
             if isinstance(change, str):
                 stored = after_record(stored, RemoveMember(group="g", member=change))
             else:
                 stored = after_record(stored, SetMember(group="g", member=change))
+            owned = [at for one in stored.members.values() for at in one.assigned + one.revoking]
+            if len(owned) != len(set(owned)):
+                state = state._replace(has_two_owners=True)
         assert (stored.epoch, stored.members) == (rules.group.epoch, rules.group.members)
-        return _frozen(state, rules.group), answer
+        return _frozen(state, rules.group), answers
 
     def canonical(self, state: State) -> State:
         """Renumber the epochs, of which only the order matters."""
@@ -235,9 +279,11 @@ def is_settled(_model: ConsumerModel, state: State) -> bool:
     )
 
 
-def _world(clients: int, faults: int, *, is_large: bool = False) -> cases.World:
-    make = partial(ConsumerModel, Setup(clients=clients, faults=faults))
-    name = f"{clients} consumers, {faults} faults"
+def _world(
+    clients: int, faults: int, *, is_large: bool = False, shares_steps: bool = False
+) -> cases.World:
+    make = partial(ConsumerModel, Setup(clients=clients, faults=faults, shares_steps=shares_steps))
+    name = f"{clients} consumers, {faults} faults" + ", shared steps" * shares_steps
     return cases.World(name=name, make=make, is_large=is_large, goal=is_settled)
 
 
@@ -247,9 +293,16 @@ def _mutant(name: str, setup: Setup) -> cases.Mutant:
 
 CONSUMERS = cases.Part(
     name="stream-consumers",
-    worlds=(_world(3, 1), _world(2, 3), _world(3, 3, is_large=True)),
+    worlds=(
+        _world(3, 1),
+        _world(2, 3),
+        _world(3, 3, is_large=True),
+        _world(2, 1, shares_steps=True),
+        _world(3, 1, is_large=True, shares_steps=True),
+    ),
     mutants=(
         _mutant("assigned before release", Setup(rules=AssignsBeforeRelease)),
+        _mutant("shared records out of order", Setup(rules=RecordsOutOfOrder, shares_steps=True)),
         _mutant("commits from before a release", Setup(rules=KeepsOldEpochs)),
         _mutant("assigned before the record", Setup(faults=1, answers_before_record=True)),
     ),

@@ -1,7 +1,8 @@
 """A group of Kafka's consumers: members that come, die and come back, and coordinators that die in mid-answer.
 
 The machine is the real one. A client hears an answer at once, or never; a coordinator that dies after any of its
-effects is followed by one that knows what was recorded. Part "stream-groups".
+effects is followed by one that knows what was recorded. The requests of several clients may share a step
+and its record [C650]. Part "stream-groups".
 """
 
 from __future__ import annotations
@@ -9,9 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import permutations
 from typing import Any, NamedTuple
 
-from woodpecker.kafka.groups.rules import step
+from msgspec import structs
+
+from woodpecker.kafka.groups.rules import ClassicRules
 from woodpecker.kafka.groups.values import (
     NOBODY,
     Beat,
@@ -74,11 +78,13 @@ class State(NamedTuple):
     deaths: int
     crashes: int
     leaves: int
+    has_lost_leave: bool = False  # a leave was confirmed before it was recorded
 
 
 def freeze(group: LiveGroup, now_ms: float = 0.0) -> Frozen:
     members = tuple(
-        replace(one, dead_ms=max(one.dead_ms - now_ms, 0.0)) for one in group.members.values()
+        structs.replace(one, dead_ms=max(one.dead_ms - now_ms, 0.0))
+        for one in group.members.values()
     )
     pending = tuple((key, max(until - now_ms, 0.0)) for key, until in group.pending.items())
     is_timed = group.phase in (Phase.JOINING, Phase.SYNCING)
@@ -92,11 +98,25 @@ def thaw(frozen: Frozen) -> LiveGroup:
     return replace(frozen.group, members=members, pending=dict(frozen.pending))
 
 
+Step = tuple[LiveGroup, list[Effect]]
+
+
+def step(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
+    """Apply events as the coordinator does, which may answer a lone heartbeat at once [C651]."""
+    rules, first = ClassicRules(group, first_wait_ms=0), events[0]
+    if isinstance(first, Beat) and len(events) == 1:
+        error = rules.renew(first, now_ms)
+        if error is not None:
+            return rules.group, [Reply(first.call, error)]
+    effects = rules.step(events, now_ms)
+    return rules.group, effects
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
     """What a mutant may replace."""
 
-    step: Callable[..., tuple[LiveGroup, Sequence[Effect]]] = step
+    step: Callable[[LiveGroup, Sequence[Event], float], Step] = step
     restored: Callable[[Generation | None, float], LiveGroup] = restored
     may_commit: Callable[..., Error] = may_commit
 
@@ -104,19 +124,42 @@ class Rules:
 RULES = Rules()
 
 
-def answers_first(group: LiveGroup, event: Event, now_ms: float, **more: Any) -> Any:
+def answers_first(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
     """Mutant: clients hear of a generation before it is durable."""
-    group, effects = step(group, event, now_ms, **more)
+    group, effects = step(group, events, now_ms)
     return group, sorted(effects, key=lambda effect: isinstance(effect, Record))
 
 
-def leaves_unseen(group: LiveGroup, event: Event, now_ms: float, **more: Any) -> Any:
+def leaves_unseen(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
     """Mutant: nobody looks whether a join is complete when a member leaves."""
-    after, effects = step(group, event, now_ms, **more)
+    after, effects = step(group, events, now_ms)
+    event = events[0]
     if isinstance(event, Leave) and group.phase is Phase.JOINING and event.member in group.members:
         members = {key: one for key, one in group.members.items() if key != event.member}
-        return replace(group, members=members, deadline_ms=1e12), effects[:1]
+        return replace(group, members=members, deadline_ms=1e12), []
     return after, effects
+
+
+def _one_by_one(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
+    effects: list[Effect] = []
+    for event in events:
+        group, more = step(group, [event], now_ms)
+        effects += more
+    return group, effects
+
+
+def keeps_first_record(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
+    """Mutant: the shared record has only the first change, so commits meet an unwritten generation."""
+    group, effects = _one_by_one(group, events, now_ms)
+    later = [one for one in effects if isinstance(one, Record)][1:]
+    return group, [one for one in effects if one not in later]
+
+
+def answers_between(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
+    """Mutant: only the last record is written, and the replies before it do not wait for it."""
+    group, effects = _one_by_one(group, events, now_ms)
+    earlier = [one for one in effects if isinstance(one, Record)][:-1]
+    return group, [one for one in effects if one not in earlier]
 
 
 def any_generation(group: LiveGroup, member: str, instance: str, generation: int) -> Error:
@@ -133,9 +176,11 @@ class Setup:
     deaths: int = 0
     crashes: int = 0
     leaves: int = 0
+    shares_steps: bool = False
 
     def __str__(self) -> str:
-        return f"{self.clients} clients, {self.deaths} deaths, {self.crashes} crashes, {self.leaves} leaves"
+        faults = f"{self.deaths} deaths, {self.crashes} crashes, {self.leaves} leaves"
+        return f"{self.clients} clients, {faults}" + ", shared steps" * self.shares_steps
 
 
 class GroupModel:
@@ -166,6 +211,10 @@ class GroupModel:
         number = 0 if state.recorded is None else state.recorded.number
         if any(client.generation > number for client in state.clients):
             return "a client was told of a generation that the next coordinator does not know"
+        if group.generation != number:
+            return "a commit can meet a generation whose record is not in the log [C350]"
+        if state.has_lost_leave:
+            return "a member was told that it has left, and the next coordinator would wait for it"
         parts = [
             part
             for client in state.clients
@@ -177,12 +226,21 @@ class GroupModel:
     # --- moves ---
 
     def moves(self, state: State) -> Iterator[tuple[Any, State]]:
+        requests = []
         for number, client in enumerate(state.clients):
             for what, event in self._events(state, number, client):
-                yield from self._send(state, what, event)
+                requests.append((number, what, event))
+                yield from self._send(state, what, [event])
             if state.deaths and client.doing not in (OUT, GONE):
                 fresh = self._with(state, number, Client())
                 yield ("client", number, "dies"), fresh._replace(deaths=state.deaths - 1)
+        pairs = permutations(requests, 2) if self.setup.shares_steps else ()
+        for (one, what, first), (other, what_else, second) in pairs:
+            if (
+                one != other
+                and isinstance(first, Leave) + isinstance(second, Leave) <= state.leaves
+            ):
+                yield from self._send(state, (*what, "and", *what_else), [first, second])
         yield from self._time(state)
 
     def _events(self, state: State, number: int, client: Client) -> Iterator[tuple[Any, Event]]:
@@ -209,7 +267,7 @@ class GroupModel:
         return Join(
             call=number,
             member=client.id,
-            fresh_id=f"m{ids}",
+            fresh_id=f"m{ids + number}",
             id_first=True,
             session_timeout_ms=SESSION_MS,
             rebalance_timeout_ms=REBALANCE_MS,
@@ -221,20 +279,28 @@ class GroupModel:
         clients = state.clients
         return state._replace(clients=(*clients[:number], client, *clients[number + 1 :]))
 
-    def _send(self, state: State, what: Any, event: Event) -> Iterator[tuple[Any, State]]:
-        """The whole answer; and, while coordinators may die, every part of it."""
-        group, effects = self.rules.step(thaw(state.frozen), event, 0.0, first_wait_ms=0)
+    def _sent(self, state: State, event: Event) -> State:
+        """Return the state in which a client waits for the answer to its request."""
         if isinstance(event, Join):
             client = state.clients[event.call]
             late = (client.generation, client.part) if client.part else client.late
             joining = client._replace(doing=JOINING, part=0, late=late)
             state = self._with(state, event.call, joining)
-            state = state._replace(ids=state.ids + (event.member == ""))
+            state = state._replace(ids=state.ids + len(state.clients))
         elif isinstance(event, Sync):
             client = state.clients[event.call]
             state = self._with(state, event.call, client._replace(doing=SYNCING, members=()))
         elif isinstance(event, Leave):
             state = self._with(state, event.call, Client(GONE))._replace(leaves=state.leaves - 1)
+        return state
+
+    def _send(self, state: State, what: Any, events: list[Event]) -> Iterator[tuple[Any, State]]:
+        """The whole answer; and, while coordinators may die, every part of it."""
+        group, effects = self.rules.step(thaw(state.frozen), events, 0.0)
+        for event in events:
+            state = self._sent(state, event)
+            if isinstance(event, Leave) and _is_confirmed_early(event, state.recorded, effects):
+                state = state._replace(has_lost_leave=True)
         for count in range(len(effects) + 1 if state.crashes else 0):
             partly = self._after(state, effects[:count])
             clients = tuple(
@@ -262,20 +328,31 @@ class GroupModel:
         group = thaw(state.frozen)
         alive = {client.id for client in state.clients if client.doing in (DIVIDING, IN)}
         members = {
-            key: replace(one, dead_ms=1e9) if key in alive else one
+            key: structs.replace(one, dead_ms=1e9) if key in alive else one
             for key, one in group.members.items()
         }
         group = replace(group, members=members)
         due_ms = next_ms(group)
         if due_ms is None or due_ms >= 1e9:
             return
-        group, effects = self.rules.step(group, Tick(), due_ms, first_wait_ms=0)
+        group, effects = self.rules.step(group, [Tick()], due_ms)
         fresh = {
-            key: replace(one, dead_ms=due_ms + SESSION_MS) if key in alive else one
+            key: structs.replace(one, dead_ms=due_ms + SESSION_MS) if key in alive else one
             for key, one in group.members.items()
         }
         after = freeze(replace(group, members=fresh), due_ms)
         yield ("time passes",), self._after(state, effects)._replace(frozen=after)
+
+
+def _is_confirmed_early(leave: Leave, recorded: Generation | None, effects: list[Effect]) -> bool:
+    for effect in effects:
+        if isinstance(effect, Record):
+            recorded = effect.generation
+        elif effect == Reply(leave.call, Error.NONE) and recorded is not None:
+            return any(
+                one.id == leave.member and one.session_timeout_ms for one in recorded.members
+            )
+    return False
 
 
 def _renumbered(state: State) -> State:
@@ -303,7 +380,7 @@ def _renumbered(state: State) -> State:
     )
     frozen = Frozen(
         replace(group, generation=numbers[group.generation], leader=names[group.leader]),
-        tuple(replace(one, id=names[one.id]) for one in members),
+        tuple(structs.replace(one, id=names[one.id]) for one in members),
         tuple((names[key], until) for key, until in pending),
     )
     if recorded is not None:
@@ -367,6 +444,7 @@ def _mutant(name: str, setup: Setup, *, ends: bool = False, **rules: object) -> 
 
 
 THREE = Setup(clients=3, deaths=1, crashes=1)
+SHARED = Setup(leaves=2, shares_steps=True)
 GROUPS = cases.Part(
     name="stream-groups",
     worlds=(
@@ -376,6 +454,8 @@ GROUPS = cases.Part(
         _world(Setup(clients=2, leaves=1)),
         _world(Setup(clients=2, crashes=1, leaves=1)),
         _world(Setup(clients=2, deaths=1, crashes=1, leaves=1), is_large=True),
+        _world(SHARED),
+        _world(replace(SHARED, crashes=1), is_large=True),
         # With three clients, a complete search takes gigabytes and does not end in 15 minutes.
         cases.World(
             name=f"{THREE}, up to 11 moves",
@@ -386,6 +466,8 @@ GROUPS = cases.Part(
     ),
     mutants=(
         _mutant("answers before the record", Setup(crashes=1), step=answers_first),
+        _mutant("a shared record has only the first change", SHARED, step=keeps_first_record),
+        _mutant("answers before the shared record", SHARED, step=answers_between),
         _mutant("any generation may commit", Setup(), may_commit=any_generation),
         _mutant("nobody looks when one leaves", Setup(leaves=1), ends=True, step=leaves_unseen),
     ),
