@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from weakref import WeakKeyDictionary
@@ -49,13 +50,22 @@ class ShareState:
         self.held_until: dict[str, Callable[[float], float]] = {}
         self.openings: dict[str, _Opening] = {}
         self.running: dict[asyncio.Task[KafkaRefusal | None], None] = {}
+        self._due_ms = math.inf  # no session ends before this
+
+    def renew(self, member: str, now_ms: float, session_ms: int) -> None:
+        """Start a member's session again."""
+        self.session_ends_ms[member], self.session_ms = now_ms + session_ms, session_ms
+        self._due_ms = min(self._due_ms, now_ms + session_ms)
 
     def expire(self, now_ms: float) -> None:
         """Remove the members that have stopped sending heartbeats."""
+        if now_ms < self._due_ms:
+            return
         for key in [key for key, due_ms in self.session_ends_ms.items() if due_ms <= now_ms]:
             self.session_ends_ms[key] = self.held_until[key](now_ms) + self.session_ms
             if self.session_ends_ms[key] <= now_ms:
                 self.remove(key)
+        self._due_ms = min(self.session_ends_ms.values(), default=math.inf)
 
     def remove(self, member: str) -> None:
         """Remove a member, if it is there."""
@@ -200,13 +210,14 @@ class RunningShareGroup:
         start = start_of(settings, self._runtime.now_us() // 1000)
         starts = starts_of(before.partitions, partitions, start)
         # A setting that the group never had is left alone, because native workers may have set it.
-        applied = _of_queues(settings)
-        changes = {
-            key: value_of({**self._defaults, **settings}, key)
-            for key in {**before.applied, **applied}
-        }
-        await self.queues.open(self.name, name, vcid, starts, changes)
-        after = SharedTopic(vcid=vcid, partitions=partitions, applied=applied)
+        names, applied = set(before.applied), None
+        # A change of the settings meanwhile may have missed these queues, or been undone [C656].
+        while applied != (wanted := _of_queues(self.stored.settings)):
+            applied = wanted
+            names.update(applied)
+            changes = {key: value_of(self.settings, key) for key in names}
+            await self.queues.open(self.name, name, vcid, starts, changes)
+        after = SharedTopic(vcid=vcid, partitions=partitions, applied=wanted)
         if after != before:
             await self.set_topic(name, after)
 

@@ -33,6 +33,6 @@ async def group_settings(context: RequestContext, name: str, action: Action) -> 
 async def configure_group(
     context: RequestContext, name: str, changes: Mapping[str, str | None]
 ) -> None:
-    """Store valid changes after ``group_settings``. The group's next heartbeat applies them."""
+    """Store valid changes after ``group_settings``, and apply them to the group's queues."""
     await (await queues_for(context, name, Action.CONFIGURE_GROUP)).configure(name, changes)
     note(context, "change group", name)

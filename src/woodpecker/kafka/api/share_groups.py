@@ -7,7 +7,13 @@ from functools import partial
 
 from msgspec import structs
 
-from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, all_topics, may_subscribe
+from woodpecker.kafka.api.group_access import (
+    GROUPS_AT_ONCE,
+    GroupAccess,
+    all_topics,
+    is_readable,
+    may_subscribe,
+)
 from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
@@ -183,6 +189,10 @@ async def _check_newcomer(context: RequestContext, group: RunningShareGroup) -> 
     """Keep a client out of a running group that is hidden from it. Raises: KafkaRefusal."""
     access = GroupAccess(context)
     if group.state.members and not access.is_unlimited:
+        # The first member decides the usual case, without a pass over all of them.
+        members = group.state.members.values()
+        if any(is_readable(context, name) for one in members for name in one.names):
+            return
         await access.load()
         if access.is_hidden(*group.as_consumers()):
             text = "its members read only topics that this user may not read: use another group.id"
@@ -226,12 +236,10 @@ def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMembe
         # Queues are most likely to have been deleted while nobody was using them.
         state.openings.clear()
     state.members[member.id], state.has_had_members = member, True
-    session_ms = number_of(group.settings, SESSION_MS)
-    state.session_ends_ms[member.id] = context.runtime.monotonic_ms() + session_ms
+    state.renew(member.id, context.runtime.monotonic_ms(), number_of(group.settings, SESSION_MS))
     state.held_until[member.id] = partial(
         context.session.heartbeats.held_until_ms, group.name, member.id
     )
-    state.session_ms = session_ms
 
 
 async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:

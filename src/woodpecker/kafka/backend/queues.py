@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -13,7 +13,7 @@ from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
-from woodpecker.kafka.ports import KafkaRefusal, QueueProgress
+from woodpecker.kafka.ports import KafkaRefusal, QueueProgress, Topic
 from woodpecker.kafka.share_settings import (
     DELIVERY_LIMIT,
     EARLIEST,
@@ -43,7 +43,7 @@ from woodpecker.streaming.requests import (
 )
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
-PARTITIONS_AT_ONCE = 64
+PARTITIONS_AT_ONCE, TOPICS_AT_ONCE = 64, 16
 
 Reply = TypeVar("Reply")
 
@@ -65,7 +65,48 @@ class ShareQueues:
         self._partitions = partitions
 
     async def configure(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
-        """Change the group's settings, if there are changes, and return them all."""
+        """Change the group's settings, if there are changes, and return them all.
+
+        The group's queues have the new settings when this returns [C656].
+        """
+        names = {name for name in OF_QUEUES if changes.get(name) is not None}
+        if removed := (changes.keys() & OF_QUEUES) - names:
+            # A setting that the group never had is left alone, because native workers may have set
+            # it. Queues lose the others first, or a retry could not tell them from those.
+            before = await self._store(group, {})
+            removed &= dict(before.settings).keys()
+            await self._apply(group, before.vcids, self._values(removed, {}))
+        found, applied = await self._store(group, changes), dict[str, Any]()
+        while applied != (wanted := self._values(names | removed, dict(found.settings))):
+            await self._apply(group, found.vcids, wanted)
+            # Another client's newer change may have reached a queue before this one.
+            found, applied = await self._store(group, {}), wanted
+        return found
+
+    def _values(self, names: Collection[str], settings: Mapping[str, str]) -> dict[str, Any]:
+        return _of_queue({name: value_of({**self._defaults, **settings}, name) for name in names})
+
+    async def _apply(self, group: str, vcids: Collection[int], given: dict[str, Any]) -> None:
+        """Change the queues that the group has in the topics with these vcids."""
+
+        async def change(channel: Channel, _index: int) -> None:
+            place = _place(channel, group)
+            for found in (await self._ask(ListQueues(**place))).queues:
+                if any(getattr(found, name) != value for name, value in given.items()):
+                    await self._ask(ChangeQueue(**place, **given))
+
+        async def change_topic(topic: Topic) -> None:
+            try:
+                await self._in_partitions(topic.name, topic.partitions[0].vcid, change)
+            except KafkaRefusal as error:
+                if error.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
+                    raise
+
+        if given and (wanted := set(vcids)):
+            topics = [one for one in await self._topics.list() if one.partitions[0].vcid in wanted]
+            await in_waves(change_topic, topics, TOPICS_AT_ONCE)
+
+    async def _store(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
         request = ConfigureShareGroup(
             pchannel=await self._groups.pchannel_of(group),
             group=group,

@@ -8,6 +8,7 @@ heartbeat, in which clients repeat their subscription after any error.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 
 from woodpecker.kafka.groups.consumer import JOIN, Consumers
 from woodpecker.kafka.groups.subscriptions import as_classic
@@ -25,12 +26,18 @@ EPOCH_MAX = 0x7FFFFFFF
 
 def assignment_of(topics: Iterable[MatchedTopic], group: ShareGroup) -> tuple[Partition, ...]:
     """Return those partitions of a member's topics that have their queue [C93]."""
-    return tuple(
-        (vcid, index)
+    counts = tuple(
+        (vcid, stored.partitions)
         for name, vcid, _ in topics
         if (stored := group.topics.get(name)) is not None and stored.vcid == vcid
-        for index in range(stored.partitions)
     )
+    return _partitions(counts)
+
+
+@lru_cache(maxsize=64)
+def _partitions(counts: tuple[tuple[int, int], ...]) -> tuple[Partition, ...]:
+    """Members share the result, or a group would take memory for members times partitions."""
+    return tuple((vcid, index) for vcid, count in counts for index in range(count))
 
 
 def next_epoch(known: GroupMember, epoch: int, assigned: tuple[Partition, ...]) -> int:
