@@ -60,6 +60,7 @@ PARTS = (
     "partitions",
     "company",
     "groups",
+    "large_groups",
     "mirror",
 )
 # Names for ``--only`` that stand for several parts.
