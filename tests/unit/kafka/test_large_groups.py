@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 from tests.unit.kafka.service_kit import a_service, a_store, service_on
 
 from woodpecker.kafka.groups import rules

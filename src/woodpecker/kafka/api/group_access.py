@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
 from woodpecker.kafka.api.refusals import LoggedRefusal
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
+from woodpecker.kafka.groups.subscriptions import CONSUMER, known_topics, topics_of
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember
 from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
@@ -163,4 +163,4 @@ def _is_unlimited(context: RequestContext) -> bool:
 def _subscribed(group: LiveGroup) -> Iterator[str]:
     if group.protocol_type == CONSUMER:
         for member in group.members.values():
-            yield from topics_of(member) or ()
+            yield from known_topics(member)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from woodpecker.kafka.groups.assignors import assignor_of
 from woodpecker.kafka.groups.consumer import Consumers, state_of
@@ -123,10 +124,26 @@ def partitions_in(assignment: bytes) -> list[tuple[str, int]]:
     return sorted((one.topic, index) for one in topics for index in one.partitions)
 
 
+def known_topics(member: LiveMember) -> frozenset[str]:
+    """Return the topics of a consumer's subscription or, if that is unknown, of its assignment."""
+    if (topics := topics_of(member)) is not None:
+        return topics
+    return frozenset(topic for topic, _ in partitions_in(member.assignment or b""))
+
+
+def with_watched_topics(restored: LiveGroup) -> LiveGroup:
+    """Watch the topics for a static leader, which may have returned under the last coordinator."""
+    leader = restored.members.get(restored.leader)
+    is_whole = all(one.assignment is not None for one in restored.members.values())
+    if leader is None or not leader.instance or not is_whole:
+        return restored
+    return replace(restored, watched=subscribed_topics(restored))
+
+
 def subscribed_topics(group: LiveGroup) -> tuple[str, ...]:
     """Return the topics that the members of a group of consumers are known to read, in order."""
     members = group.members.values() if group.protocol_type == CONSUMER else ()
-    return tuple(sorted({name for one in members for name in topics_of(one) or ()}))
+    return tuple(sorted({name for one in members for name in known_topics(one)}))
 
 
 def assigned_partitions(group: LiveGroup) -> set[tuple[str, int]]:

@@ -35,6 +35,7 @@ from woodpecker.kafka.groups.values import (
     may_commit,
     next_ms,
     restored,
+    to_record,
 )
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.groups.records import Generation
@@ -162,6 +163,15 @@ def answers_between(group: LiveGroup, events: Sequence[Event], now_ms: float) ->
     return group, [one for one in effects if one not in earlier]
 
 
+def keeps_old_assignments(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
+    """Mutant: the record of a new generation has the assignments of the last one [C655]."""
+    after, effects = step(group, events, now_ms)
+    if after.generation != group.generation:
+        stale = {key: group.members.get(key, one) for key, one in after.members.items()}
+        effects[0] = Record(to_record(replace(after, members=stale)))
+    return after, effects
+
+
 def any_generation(group: LiveGroup, member: str, instance: str, generation: int) -> Error:
     """Mutant: a member may commit whatever generation it speaks of."""
     known = max(generation, group.generation)
@@ -177,10 +187,12 @@ class Setup:
     crashes: int = 0
     leaves: int = 0
     shares_steps: bool = False
+    is_static: bool = False
 
     def __str__(self) -> str:
         faults = f"{self.deaths} deaths, {self.crashes} crashes, {self.leaves} leaves"
-        return f"{self.clients} clients, {faults}" + ", shared steps" * self.shares_steps
+        kind = "static clients" if self.is_static else "clients"
+        return f"{self.clients} {kind}, {faults}" + ", shared steps" * self.shares_steps
 
 
 class GroupModel:
@@ -213,6 +225,11 @@ class GroupModel:
             return "a client was told of a generation that the next coordinator does not know"
         if group.generation != number:
             return "a commit can meet a generation whose record is not in the log [C350]"
+        if any(
+            one.assignment is not None and one.id in group.members and group.phase is Phase.SYNCING
+            for one in (state.recorded.members if state.recorded else ())
+        ):
+            return "the next coordinator would hand out the assignment of an earlier generation"
         if state.has_lost_leave:
             return "a member was told that it has left, and the next coordinator would wait for it"
         parts = [
@@ -269,6 +286,7 @@ class GroupModel:
             member=client.id,
             fresh_id=f"m{ids + number}",
             id_first=True,
+            instance=f"host{number}" if self.setup.is_static else "",
             session_timeout_ms=SESSION_MS,
             rebalance_timeout_ms=REBALANCE_MS,
             protocol_type="consumer",
@@ -388,7 +406,7 @@ def _renumbered(state: State) -> State:
             recorded,
             number=numbers[recorded.number],
             leader=names[recorded.leader],
-            members=tuple(replace(one, id=names[one.id]) for one in recorded.members),
+            members=tuple(structs.replace(one, id=names[one.id]) for one in recorded.members),
         )
     return state._replace(frozen=frozen, recorded=recorded, clients=clients, ids=len(known))
 
@@ -445,6 +463,7 @@ def _mutant(name: str, setup: Setup, *, ends: bool = False, **rules: object) -> 
 
 THREE = Setup(clients=3, deaths=1, crashes=1)
 SHARED = Setup(leaves=2, shares_steps=True)
+STATIC = Setup(deaths=1, crashes=1, is_static=True)
 GROUPS = cases.Part(
     name="stream-groups",
     worlds=(
@@ -456,6 +475,7 @@ GROUPS = cases.Part(
         _world(Setup(clients=2, deaths=1, crashes=1, leaves=1), is_large=True),
         _world(SHARED),
         _world(replace(SHARED, crashes=1), is_large=True),
+        _world(STATIC, is_large=True),
         # With three clients, a complete search takes gigabytes and does not end in 15 minutes.
         cases.World(
             name=f"{THREE}, up to 11 moves",
@@ -468,6 +488,7 @@ GROUPS = cases.Part(
         _mutant("answers before the record", Setup(crashes=1), step=answers_first),
         _mutant("a shared record has only the first change", SHARED, step=keeps_first_record),
         _mutant("answers before the shared record", SHARED, step=answers_between),
+        _mutant("assignments outlive their generation", STATIC, step=keeps_old_assignments),
         _mutant("any generation may commit", Setup(), may_commit=any_generation),
         _mutant("nobody looks when one leaves", Setup(leaves=1), ends=True, step=leaves_unseen),
     ),
