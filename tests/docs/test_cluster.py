@@ -176,6 +176,7 @@ def test_a_protected_cluster_in_mode_quorum_loses_etcd(seaweed, shell: Shell, ha
 
         told = cluster.run(first, code=14)
         assert "closed until its journals have answered" in told
+        assert "(0 B)" not in cluster.run("woodpecker node list")
         for machine in machines:
             cluster.start(machine)
         assert cluster.run("woodpecker node list").count("logstore") == 3

@@ -153,7 +153,8 @@ class History(Story):
         # The simulator has no coordinators on standby, and no sockets to ask for them.
         with patch.object(standbys, "check_standbys", AsyncMock()):
             async with self.cluster.store() as store:
-                await upgrade._raise_level(store, Access())
+                *_, failure = await upgrade._raise_level(store, Access())
+        assert failure is None, failure
         self.level, self.has_notes = None, True
 
     async def change(self):

@@ -179,6 +179,11 @@ def test_dead_journals_are_given_up_only_after_they_could_have_started():
         assert "n1, n2, n3" in loss.reason
         [warning] = site.findings.warnings
         assert re.search(r"may lose acknowledged entries.* n1, n2, n3", warning)
+        await site.start_journals()
+        assert await site.repair() == []
+        assert (await site.read())[1] == ["object", "quorum"]
+        (loss,) = (await site.operator.environment.catalog.read("a")).losses
+        assert loss.reason.startswith("a later repair has recovered seqs 1 to 1")
 
     play(story)
 

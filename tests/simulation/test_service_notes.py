@@ -122,8 +122,11 @@ async def a_user_from_an_outage(history):
         await member_of(history).access.add_key("ann", with_key=False)
         history.is_protected = True
         await asyncio.sleep(20)
+        pending = [member_of(history)._pending_notes._sample()]
     await asyncio.sleep(20)
+    pending.append(member_of(history)._pending_notes._sample())
     await recovers(history, {}, lifted_by=ADD_USER)
+    assert pending == [1, 0]
 
 
 async def a_user_from_a_full_bucket(history):

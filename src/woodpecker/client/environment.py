@@ -72,9 +72,9 @@ class Environment(Stores):
     staleness: StalenessGuard = field(init=False)
 
     def __post_init__(self) -> None:
-        self.pending_notes = PendingNotes(self, self.observer)
-        self.staleness = self.catalog.guard = StalenessGuard(self, self.pending_notes)
         self.levels = Levels(self.observer)
+        self.pending_notes = PendingNotes(self, self.observer, self.levels)
+        self.staleness = self.catalog.guard = StalenessGuard(self, self.pending_notes)
         self.senders = Senders(self.runtime)
         self.standby_calls = CallListener(self.catalog, self.runtime)
 

@@ -22,7 +22,8 @@ from woodpecker.core.staleness import lacks_options, stale_error
 from woodpecker.errors import Conflict, Corrupt, NotFound, OutcomeUnknown, WoodpeckerError
 from woodpecker.metadata.serials import load_serial, raise_serial
 from woodpecker.observability.base import Observer
-from woodpecker.observability.names import Counter
+from woodpecker.observability.levels import Levels
+from woodpecker.observability.names import Counter, Gauge
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -142,11 +143,13 @@ async def _note(env: Stores, log: Manifest) -> None:
 class PendingNotes:
     """Writes the notes of one client, and tries again while the bucket does not take them."""
 
-    def __init__(self, env: Stores, observer: Observer) -> None:
+    def __init__(self, env: Stores, observer: Observer, levels: Levels) -> None:
         self._env = env
         self._observer = observer
         self._logs: dict[str, Manifest] = {}
         self._task: asyncio.Task[None] | None = None
+        self._level = levels.of(Gauge.PENDING_NOTES)
+        self._level.add(self._logs.__len__)
 
     async def write(self, log: Manifest) -> None:
         """Note a log's name and options now if that is quick, and otherwise later."""
@@ -160,6 +163,7 @@ class PendingNotes:
         """Note a log's name and options later."""
         if len(self._logs) < MOST_PENDING:
             self._logs[log.log_id] = log
+            self._level.report(self._logs.__len__)
         if self._task is None or self._task.done():
             _log.warning(
                 "until %s accepts writes, a repair could not recover the name and options of log %s",
@@ -174,6 +178,8 @@ class PendingNotes:
             with suppress(TimeoutError):
                 async with asyncio.timeout(BUCKET_S):
                     await self._flush()
+            self._logs.clear()
+            self._level.report(self._logs.__len__)
 
     async def _retry(self) -> None:
         while self._logs:
@@ -186,6 +192,7 @@ class PendingNotes:
                 return
             if self._logs[log.log_id] is log:
                 del self._logs[log.log_id]
+                self._level.report(self._logs.__len__)
 
     async def _try(self, log: Manifest) -> bool:
         """Return False if another attempt may help."""

@@ -16,7 +16,13 @@ from woodpecker.client.kept import on_kept
 from woodpecker.client.notes import try_note
 from woodpecker.client.option_notes import check_options, list_options
 from woodpecker.client.reader_start import tail
-from woodpecker.client.snapshot_checks import ADVICE, SnapshotId, harm_of_trim, why_stranded
+from woodpecker.client.snapshot_checks import (
+    ADVICE,
+    SnapshotId,
+    damaged_after_trim,
+    harm_of_trim,
+    why_stranded,
+)
 from woodpecker.codec import notes
 from woodpecker.codec.holds import holders_of
 from woodpecker.core import holds
@@ -61,6 +67,7 @@ class TrimReport:
         useless_snapshots: The snapshots that lose entries which follow them.
         stranded_replicas: The names of the replicas that cannot start afterwards, because no
             intact snapshot covers the removed entries.
+        damaged_snapshots: The remaining snapshots that are damaged. Only a dry run lists them.
     """
 
     trim_point: int
@@ -71,6 +78,7 @@ class TrimReport:
     dry_run: bool
     useless_snapshots: tuple[SnapshotId, ...] = ()
     stranded_replicas: tuple[str, ...] = ()
+    damaged_snapshots: tuple[SnapshotId, ...] = ()
 
 
 async def trim(
@@ -115,6 +123,9 @@ async def trim(
         try:
             useless, stranded = await harm_of_trim(env, manifest, target)
             report = replace(report, useless_snapshots=useless, stranded_replicas=stranded)
+            if dry_run:
+                damaged = await damaged_after_trim(env, manifest, target)
+                report = replace(report, damaged_snapshots=damaged)
         except (Corrupt, InvalidRequest) as error:
             log_visibly(
                 _log, logging.WARNING, f"log {name!r}: the trim cannot check its snapshots: {error}"

@@ -155,6 +155,27 @@ async def _are_all_damaged(env: Environment, manifest: Manifest, replica: str, l
     return False
 
 
+async def damaged_after_trim(
+    env: Environment, manifest: Manifest, trim_point: int
+) -> tuple[SnapshotId, ...]:
+    """Read the snapshots that a trim leaves, if they are in reach, and return the damaged ones."""
+    with suppress(Unavailable, InvalidRequest):
+        found = [
+            (replica, one)
+            for replica, kept in (await _list(env, manifest)).items()
+            for one in snapshots.usable(kept, trim_point)
+            if not await _is_intact(env, manifest, replica, one)
+        ]
+        # Their parts are also missing if a saver has replaced them meanwhile.
+        listed = await _list(env, manifest) if found else {}
+        return tuple(
+            SnapshotId(replica=replica, seq=one.seq)
+            for replica, one in found
+            if one in listed.get(replica, ())
+        )
+    return ()
+
+
 async def verify_snapshots(
     env: Environment, name: str, log_id: str
 ) -> tuple[tuple[SnapshotId, ...], tuple[SnapshotId, ...]]:

@@ -101,6 +101,11 @@ def beaten(record: NodeRecord, load: Load, *, now_ms: int) -> NodeRecord:
     )
 
 
+def is_outdated(found: NodeRecord | None, own: NodeRecord) -> bool:
+    """Whether a running node replaces this record, which a loss or a restore has left [C585]."""
+    return found is None or found.boot < own.boot
+
+
 def is_news(before: NodeRecord, after: NodeRecord) -> bool:
     """Whether the new record could change others' decisions. A mere heartbeat does not."""
     old, new = before.load, after.load

@@ -95,3 +95,17 @@ def before_seq(register: Register, seq: int) -> Register:
         for name, state in register.producers
     )
     return Register(producers=producers)
+
+
+def with_returned(old: Manifest, new: Manifest, added: list[Segment]) -> Manifest:
+    """Say in the record of a loss that entries have returned. It stays, as snapshots count losses."""
+    # Whoever wrote after the loss had a higher epoch.
+    is_back = all(one.epoch < old.epoch for one in added) and old.open_segment is None
+    if not is_back or new.next_seq <= old.next_seq:
+        return new
+    text = f"a later repair has recovered seqs {old.next_seq} to {new.next_seq - 1}. Until then: "
+    losses = (
+        replace(one, reason=text + one.reason) if one.from_seq == old.next_seq else one
+        for one in new.losses
+    )
+    return replace(new, losses=tuple(losses))

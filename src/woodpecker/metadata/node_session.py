@@ -22,7 +22,7 @@ from functools import partial
 
 from woodpecker.codec import keys
 from woodpecker.codec.records import decode_store_marker, encode_node
-from woodpecker.core.membership import Load, NodeRecord, NodeState, beaten, is_news
+from woodpecker.core.membership import Load, NodeRecord, NodeState, beaten, is_news, is_outdated
 from woodpecker.core.node_disk import Progress
 from woodpecker.errors import Conflict, Unavailable
 from woodpecker.metadata.base import MetadataStore
@@ -203,7 +203,7 @@ class NodeSession(Heartbeat[NodeRecord]):
 
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._node)
-        if seen is None or seen.record.boot < self.record.boot:
+        if is_outdated(seen.record if seen else None, self.record):
             seen = await self._register_again() or seen
         if seen is None:
             return (
@@ -229,7 +229,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         )
         mine = self.record
         return await self._records.change(
-            self._node, lambda found: mine if found is None or found.boot < mine.boot else found
+            self._node, lambda found: found if found and not is_outdated(found, mine) else mine
         )
 
     async def _read_store_id(self) -> str:

@@ -184,6 +184,7 @@ class Gauge(Name):
     IN_FLIGHT_BLOCKS = "in_flight_blocks", "blocks", ("kind",), "blocks sent, not yet durable"
     OPEN_WRITERS = "open_writers", "writers", (), "writers open in this process"
     OPEN_READERS = "open_readers", "readers", (), "readers open in this process"
+    PENDING_NOTES = "pending_notes", "notes", (), "notes for a repair that the bucket has not taken"
     GRPC_CONNECTIONS = (
         "grpc_connections",
         "connections",

@@ -15,6 +15,7 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.metadata.restores import refuse_unfinished_restore
 from woodpecker.observability.base import SILENT, Observer
+from woodpecker.observability.names import Gauge
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -125,6 +126,7 @@ class Member:
         self.stamps, self._runtime = stamps_of(env), env.runtime
         self._following: list[asyncio.Task[None]] = []
         self.notes = ServiceNotes(records, self.stamps, env.runtime)
+        self._pending_notes = env.levels.of(Gauge.PENDING_NOTES)
         self.access = AccessRecords(records, env.runtime, self.notes)
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
@@ -226,7 +228,8 @@ class Member:
         """
         await refuse_unfinished_restore(self._records.store)
         await refuse_unknown_level(self._records)
-        await self.access.start(self.authorizer.follow)
+        # A member of a cluster repeats its start, but a program that embeds the service may not.
+        await self.access.start(self.authorizer.follow, needs_bucket=self._sole is None)
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)
         elif self.node is not None:
@@ -237,7 +240,7 @@ class Member:
             self.coordinator.start()
         self._following = [
             self._runtime.spawn(self.stamps.follow(), "follow the stamps"),
-            self._runtime.spawn(self.notes.follow(), "keep the service's notes"),
+            self._runtime.spawn(self.notes.follow(self._pending_notes), "keep the service's notes"),
         ]
 
     async def stop(self) -> None:

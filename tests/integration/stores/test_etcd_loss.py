@@ -73,6 +73,9 @@ async def test_a_cluster_that_was_switched_to_quorum_keeps_its_journals(
             while (told := await site.run("repair", "--dry-run", *count))[1].count("Problems:"):
                 await site.until_journals_serve()
         assert "rolled forward" in told[1]
+        nodes = await site.must("node", "list")
+        assert nodes.count("unsealed") == 3 and "(0 B)" not in nodes, nodes
+        assert " serves " not in (await site.run("status"))[1]
         await site.must("repair", "--yes", *count)
         # These members are open to everybody, which the repair may not be able to know.
         for hold in (await holds_in(site, "status"))[1]:

@@ -4,18 +4,21 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from prometheus_client import CollectorRegistry
 from tests.unit.client.test_old_metadata import put_back, repair, write
 
 import woodpecker as wp
 from woodpecker.client.noting import note_store
 from woodpecker.client.option_notes import RETRY_MS, list_options
 from woodpecker.core.staleness import StaleMetadata
+from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.testing.virtual import on_virtual_time
 
 
 @asynccontextmanager
-async def a_log(**options):
-    async with wp.connect("memory://", background=False) as client:
+async def a_log(registry=None, **options):
+    observer = PrometheusObserver(registry or CollectorRegistry())
+    async with wp.connect("memory://", background=False, observer=observer) as client:
         log = await client.create_log("a", **options)
         await write(log, b"one")
         yield client, log
@@ -80,13 +83,16 @@ async def test_notes_follow_an_outage(monkeypatch, hangs):
         await asyncio.sleep(10 * hangs)
         raise wp.Unavailable("the bucket is down")
 
-    async with a_log() as (client, log):
+    registry = CollectorRegistry()
+    async with a_log(registry) as (client, log):
         with monkeypatch.context() as outage:
             outage.setattr(client.environment.places.objects(""), "create", fail)
             await log.alter(linger_ms=1)
             new = await client.create_log("b", linger_ms=2)
             await asyncio.sleep(60)
+            assert registry.get_sample_value("woodpecker_pending_notes") == 2
         await asyncio.sleep(120 + RETRY_MS / 1000)
+        assert registry.get_sample_value("woodpecker_pending_notes") == 0
         await write(new, b"one")
         assert [(await recovered(client, name)).linger_ms for name in "ab"] == [1, 2]
 

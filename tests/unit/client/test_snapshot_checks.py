@@ -54,6 +54,7 @@ async def test_a_trim_and_verify_tell_whether_a_replica_can_start(count, damaged
     reports = [await log.trim(before, dry_run=dry_run) for dry_run in (True, False)]
     starts = await can_start(log)
     assert caplog.text.count("cannot start") == (not starts)
+    assert set(seqs(reports[0].damaged_snapshots)) == {seq for seq in damaged if seq >= before > 0}
     for report in reports:
         assert seqs(report.useless_snapshots) == [seq for seq in saved if seq < before]
         assert report.stranded_replicas == (() if starts else ("state",))

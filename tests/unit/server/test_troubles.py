@@ -10,6 +10,7 @@ import pytest
 from tests.compatibility.golden.samples import NODE
 from tests.unit.streaming.node import kit
 
+from woodpecker.app.repair.log_holds import pause_retention, resume_retention
 from woodpecker.cli.cluster import status, stream_nodes
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
@@ -72,7 +73,7 @@ class Cluster:
         page = await overview.overview(self.backend, Asked())
         return [need.text for need in page.needs if need.level == PROBLEM]
 
-    async def status(self):
+    async def status(self, **surveyed):
         """Return the JSON and the lines of `status`, which itself can only dial real sockets."""
         client, dialer = await self.store(), self.network.dialer()
         records = await stream_nodes.records(client)
@@ -81,7 +82,7 @@ class Cluster:
             records=records, journals=[], answering=frozenset(), refusals={}, pchannels=[],
         )  # fmt: skip
         state = await self.backend.cluster()
-        found = status._facts(client, seen, [], state, of_mirrors=[], survey=Survey())
+        found = status._facts(client, seen, [], state, of_mirrors=[], survey=Survey(**surveyed))
         return found, status._lines({**found, "last_backup_at_ms": None})
 
     def series(self):
@@ -207,3 +208,24 @@ def test_only_a_running_journal_without_heartbeats_is_silent():
     running = replace(NODE, is_up=True)
     assert not silent_journals([running], NODE.beat_at_ms + 15_000, PROBLEM)
     assert len(silent_journals([running, NODE], NODE.beat_at_ms + 60_000, PROBLEM)) == 1
+
+
+@on_virtual_time
+async def test_the_console_shows_a_hold_and_its_command_until_it_is_lifted():
+    async with a_cluster(producers=0) as cluster:
+        client = await cluster.store()
+        await client.create_log("ledger", retention_bytes=1)
+        await pause_retention(env := client.environment, await env.catalog.read("ledger"))
+        page = await overview.overview(cluster.backend, Asked())
+        (need,) = (one for one in page.needs if one.level == PROBLEM)
+        assert need.command == "woodpecker repair --resume-retention ledger"
+        await resume_retention(env, ["ledger"])
+        await asyncio.sleep(60)
+
+
+@on_virtual_time
+async def test_no_member_of_a_stopped_service_is_said_to_serve():
+    async with a_cluster(producers=0) as cluster:
+        _, lines = await cluster.status(stop_reason="The service has stopped.")
+        assert sum("waits for a repair" in line for line in lines) == 3
+        assert status.STOPPED in lines

@@ -10,6 +10,7 @@ from woodpecker.app.repair.adopting import (
 )
 from woodpecker.app.repair.log_holds import Journals
 from woodpecker.app.repair.report import Findings
+from woodpecker.app.repair.traces import may_have_had_journals
 from woodpecker.client.environment import Environment
 from woodpecker.client.evidence import keeper_of
 from woodpecker.client.notes import name_notes, read_note
@@ -84,7 +85,8 @@ async def find_old_logs(
     if not is_shared:
         nameless = sorted(with_data.keys() - named.keys() - known)
         unnoted += [_guess(env, log_id, None, with_data[log_id]) for log_id in nameless]
-    unknown = {one.log_id for one in unnoted} if await journals.may_hold(unnoted) else set()
+    are_possible = await may_have_had_journals(env, journals, unnoted)
+    unknown = {one.log_id for one in unnoted} if are_possible else set()
     checks = _Checks(env, findings, journals, on_nodes, unknown, accept_loss=accept_loss)
     verdicts = await in_pool(checks.is_stale, living, LOGS_AT_ONCE)
     old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]

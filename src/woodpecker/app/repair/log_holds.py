@@ -12,20 +12,16 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import partial
 
-from woodpecker.app.repair.traces import may_have_had_journals
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
-from woodpecker.client.evidence import keeper_of
 from woodpecker.client.noting import are_all_journals_noted, noted_journals
 from woodpecker.codec import keys, notes
 from woodpecker.codec.records import Cursor
 from woodpecker.core.commands import RepairLog
-from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Member
 from woodpecker.core.membership import NodeRecord
 from woodpecker.core.recovery_holds import (
     CURSOR,
-    HARMLESS,
     RecoveryHold,
     expected_journals,
     is_retired,
@@ -88,14 +84,6 @@ class Journals:
     def are_counted(self) -> bool:
         """Whether the bucket or the operator says how many there are."""
         return self.are_all_noted or self.count is not None
-
-    async def may_hold(self, unnoted: Sequence[Manifest]) -> bool:
-        """Whether logs of version 0.3.0, which noted no modes, may have used journals [C631]."""
-        if not unnoted or keeper_of(self._env, Kind.QUORUM, "") is None:
-            return False
-        if max(len(self.expected), self.count or 0) > HARMLESS:
-            return True
-        return not self.are_counted and await may_have_had_journals(self._env, unnoted)
 
     def missing(
         self, log: Manifest, answered: Collection[str], *, has_used: bool, is_old: bool = True

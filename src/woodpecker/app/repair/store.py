@@ -32,6 +32,7 @@ from woodpecker.client.option_notes import list_options, newest_options
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
 from woodpecker.codec import keys
+from woodpecker.core import relinking
 from woodpecker.core.commands import BuryLog, OpenWriter, Ownership, RepairLog
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.staleness import StaleMetadata
@@ -228,6 +229,7 @@ async def _repair_log(
     if await fence_empty_end(env, old, plan, accept_loss=accept_loss):
         plan = await make_plan()
     new = await Rebuilding(env, plan, accept_loss=accept_loss).run()
+    new = relinking.with_returned(old, new, [link.segment for link in plan.links])
     await pause_retention(env, new)
     await catalog.change(new.name, RepairLog(stale=stored, manifest=new))
     if noted := newest_options(await list_options(env, new.log_id)):

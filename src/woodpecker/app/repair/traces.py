@@ -15,13 +15,16 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from woodpecker.app.repair.inventory import take_inventory
+from woodpecker.app.repair.log_holds import Journals
 from woodpecker.app.store.directory import SQLITE_FILE
 from woodpecker.app.store.marker import store_at, store_id_in
 from woodpecker.client.environment import Environment
+from woodpecker.client.evidence import keeper_of
 from woodpecker.client.noting import are_all_journals_noted
 from woodpecker.core.costs import is_billed
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
+from woodpecker.core.recovery_holds import HARMLESS
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.metadata.base import Clustered
 from woodpecker.metadata.sqlite import SqliteMetadata
@@ -30,8 +33,15 @@ from woodpecker.metadata.sqlite import SqliteMetadata
 DEV_CLUSTER = "cluster.json"
 
 
-async def may_have_had_journals(env: Environment, unnoted: Sequence[Manifest]) -> bool:
-    """Whether a store with these logs may have had journals that nothing lists [C631]."""
+async def may_have_had_journals(
+    env: Environment, journals: Journals, unnoted: Sequence[Manifest]
+) -> bool:
+    """Whether logs of version 0.3.0, which noted no modes, may have used journals [C631]."""
+    if not unnoted or keeper_of(env, Kind.QUORUM, "") is None:
+        return False
+    are_several = max(len(journals.expected), journals.count or 0) > HARMLESS
+    if are_several or journals.are_counted:
+        return are_several
     if not env.catalog.store.url.startswith("sqlite:"):
         return True
     if (directory := _directory(env)) and (directory.parent / DEV_CLUSTER).exists():

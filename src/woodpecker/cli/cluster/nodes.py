@@ -133,6 +133,9 @@ def list_nodes(
 def _row(facts: dict[str, Any]) -> tuple[object, ...]:
     if facts["role"] == Role.LOGSTORE:
         holds = f"{facts['unsealed_segments']} unsealed ({bytes_text(facts['unsealed_bytes'])})"
+        if not (facts["answers"] or facts["refusal"] or facts["safe_to_terminate"]):
+            # After a restore of the metadata, the record is as old as the snapshot.
+            holds = f"unknown, earlier {holds}" if facts["unsealed_segments"] else "unknown"
     else:
         holds = (
             ""

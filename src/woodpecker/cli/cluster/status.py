@@ -46,6 +46,7 @@ AT_ONCE = 4  # logs that roll at a time: each is a short pause of its channels
 JOURNALS = 3
 LOOK_MS = 500.0
 MODE_TIMEOUT_MS = 60_000.0
+STOPPED = "The service takes no messages, and its mode is unknown until it is repaired."
 
 
 class Mode(StrEnum):
@@ -319,6 +320,8 @@ def _facts(
             for name, record in journals.items()
         ],
         **_of_modes(client, cluster, parts, state),
+        # Old metadata may show a mode that the cluster has left since.
+        **({"modes": [], "by_mode": [], "promise": STOPPED} if survey.stop_reason else {}),
         "metadata": client.environment.catalog.store.url,
         "archive_bytes": sum(one.archive_bytes for one in statuses),
         "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
@@ -359,6 +362,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
         ]
     count = members_text(members)
     modes = " and ".join(found["modes"])
+    is_stopped = bool(_stop_reasons(found))
     lines = [
         ", ".join(
             filter(None, (count, modes and f"mode {modes}", f"metadata in {found['metadata']}"))
@@ -381,7 +385,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines += _rebalance_lines(found["last_rebalance"])
     rows = [
         (
-            each["name"], each["address"], each["zone"], _does(each),
+            each["name"], each["address"], each["zone"], _does(each, is_stopped=is_stopped),
             "" if each["pchannels"] is None else each["pchannels"], each["journal"] or "none",
         )
         for each in members
@@ -446,7 +450,7 @@ def _cost_lines(found: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _does(member: dict[str, Any]) -> str:
+def _does(member: dict[str, Any], *, is_stopped: bool) -> str:
     if member["refusal"]:
         return "refuses this client"
     if not member["answers"]:
@@ -455,6 +459,8 @@ def _does(member: dict[str, Any]) -> str:
             if member_of(member["name"]) == member["name"]
             else "unreachable"
         )
+    if is_stopped:
+        return "waits for a repair"
     if member["sick"]:
         return "sick"
     return "leads" if member["leads"] else "serves"

@@ -37,7 +37,9 @@ def upgrade(
     It also writes the notes that `woodpecker repair` needs, so run it even if the level stays.
     """
     session: Session = ctx.obj
-    level, inactive = session.with_client(lambda client: _raise_level(client, session.access))
+    level, inactive, failure = session.with_client(
+        lambda client: _raise_level(client, session.access)
+    )
     lines = [f"the store is at feature level {level}"]
     applied: Settings = {}
     if inactive and apply_stored_settings:
@@ -52,10 +54,19 @@ def upgrade(
         ]
     facts = {"features": level, "inactive_settings": inactive, "applied_settings": applied}
     session.report(facts, "\n".join(lines))
+    if failure is not None:
+        typer.echo(
+            "woodpecker: the bucket lacks some of the notes that a repair would need, so run this "
+            "command again",
+            err=True,
+        )
+        raise failure
 
 
-async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
-    """Return the new level and the inactive settings."""
+async def _raise_level(
+    client: Client, access: Access
+) -> tuple[int, Settings, WoodpeckerError | None]:
+    """Return the new level, the inactive settings, and why notes are missing, if any are."""
     from woodpecker.cli.cluster.standbys import check_standbys
     from woodpecker.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
@@ -78,11 +89,11 @@ async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
         raise InvalidRequest(error.refusal.message) from None
     await stamps_of(env).stamp_if_possible()
     await _allow_indexing(client, records)
-    await _write_notes(client)
-    return level, await _inactive(records)
+    failure = await _write_notes(client)
+    return level, await _inactive(records), failure
 
 
-async def _write_notes(client: Client) -> None:
+async def _write_notes(client: Client) -> WoodpeckerError | None:
     """Add what earlier releases left out. A full bucket must not keep the level from rising."""
     from woodpecker.client.noting import note_store
     from woodpecker.streaming.metadata.notes import notes_of
@@ -91,11 +102,8 @@ async def _write_notes(client: Client) -> None:
         await notes_of(client.environment).update()
         await note_store(client.environment)
     except WoodpeckerError as error:
-        typer.echo(
-            "woodpecker: the bucket lacks some of the notes that a repair would need, so run this "
-            f"command again: {error}",
-            err=True,
-        )
+        return error
+    return None
 
 
 async def _allow_indexing(client: Client, records: StreamRecords) -> None:

@@ -98,6 +98,8 @@ def _print_trim(name: str, report: TrimReport) -> None:
 def _warn_of_snapshots(report: TrimReport) -> None:
     for one in report.useless_snapshots:
         warn(f"{one} {'would become' if report.dry_run else 'is now'} useless")
+    for one in report.damaged_snapshots:
+        warn(f"{one} is damaged, so its replica cannot start from it")
     # A real trim has logged these already.
     for replica in report.stranded_replicas if report.dry_run else ():
         warn(

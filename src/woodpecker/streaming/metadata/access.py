@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from woodpecker.core.passes import KEY_BYTES, SALT_BYTES, key_text
-from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
@@ -24,12 +24,13 @@ from woodpecker.streaming.core.features import (
     needs_level,
 )
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.notes import ServiceNotes
+from woodpecker.streaming.metadata.notes import MAY_OPEN, ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
 KNOWN_MS = 3_000.0  # by then a change counts everywhere, unless a member cannot read the store
 CHECK_S = 0.5  # the longest that changed rules wait for a check of the stamps
+START_S = 10.0  # the longest that a start waits for a bucket that it can do without
 RENEW_MS = 15_000.0  # both secrets count for so long
 NEEDS_UPGRADE = "ACLs and passwords need feature level 5: run `woodpecker cluster upgrade`"
 
@@ -69,7 +70,7 @@ class AccessRecords:
         rules = await self._store(decide)
         if (notes := self._notes) is not None:
             notes.remember(rules)
-            await notes.if_possible(notes.note_demand())
+            await notes.if_possible(notes.note_demand(), MAY_OPEN)
             await notes.stamps.stamp_if_possible()
         return rules
 
@@ -81,6 +82,9 @@ class AccessRecords:
         known, is_old = await self._notes.logins() if self._notes else (Logins.UNKNOWN, False)
         if self._notes and known is Logins.UNKNOWN and is_old:
             await self._notes.forget_open()
+        return await self._store_safe(known, is_old=is_old)
+
+    async def _store_safe(self, known: Logins, *, is_old: bool) -> Rules:
         secret = self._new_secret()
 
         def decide(before: Rules | None) -> Rules:
@@ -186,7 +190,7 @@ class AccessRecords:
 
     # --- for members ---
 
-    async def start(self, on_rules: Callable[[Rules], None]) -> None:
+    async def start(self, on_rules: Callable[[Rules], None], *, needs_bucket: bool = True) -> None:
         """Tell ``on_rules`` now, and whenever they have changed, until ``stop``.
 
         Makes the cluster's first secret, so that its processes know one another. Raises: as ``change``.
@@ -196,10 +200,19 @@ class AccessRecords:
         self._seen = await self._records.load(ACCESS)
         rules = self._seen.record or Rules()
         if rules.is_open or not rules.secrets:
-            rules = await self.make_safe()
+            rules = await (self.make_safe() if needs_bucket else self._safe_despite_outage())
         self._on_rules = on_rules
         self._apply(rules)
         self._following = self._runtime.spawn(self._follow(), "follow who may do what")
+
+    async def _safe_despite_outage(self) -> Rules:
+        """Like ``make_safe``, but without the bucket, demand logins until a poll has read it."""
+        with suppress(Unavailable, TimeoutError):
+            async with asyncio.timeout(START_S):
+                return await self.make_safe()
+        rules = await self._store_safe(Logins.UNKNOWN, is_old=False)
+        _log.warning("clients without a login are refused until the bucket answers")
+        return safe_rules(rules, Logins.UNKNOWN, is_old=True)
 
     async def stop(self) -> None:
         """Follow no longer."""

@@ -11,6 +11,8 @@ from woodpecker.client.environment import Environment
 from woodpecker.codec.records import digest_of
 from woodpecker.core.costs import is_billed
 from woodpecker.errors import Conflict, Corrupt, NotFound, Unavailable, WoodpeckerError
+from woodpecker.observability.levels import Level
+from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.creating import ensure_object
 from woodpecker.streaming.codec import records as codec
@@ -30,6 +32,9 @@ from woodpecker.streaming.metadata.stamps import (
 )
 from woodpecker.streaming.metadata.store import StreamRecords
 
+NOT_KNOWN = "a repair would not know of this change"
+MAY_OPEN = "a loss of the metadata could bring the service back open to everybody"
+
 _log = logging.getLogger("woodpecker.streaming")
 
 
@@ -47,6 +52,8 @@ class ServiceNotes:
         self._runtime = runtime
         self._is_demand_noted = False
         self._due = asyncio.Event()
+        self._pending = 0
+        self._level: Level | None = None
 
     # --- reading ---
 
@@ -150,25 +157,45 @@ class ServiceNotes:
     def _contended(self) -> Unavailable:
         return Unavailable(f"the notes in {self.stamps.objects.url} keep changing: try again")
 
-    async def if_possible(self, writing: Awaitable[None]) -> None:
+    async def if_possible(self, writing: Awaitable[None], risk: str = NOT_KNOWN) -> None:
         """Wait briefly for a note whose change must also work without the bucket."""
         try:
             async with asyncio.timeout(PATIENCE_S):
                 await writing
         except (WoodpeckerError, TimeoutError) as error:
             self._due.set()
-            _log.warning(
-                "a repair would not know of this change until a member has noted it in %s: %s",
-                self.stamps.objects.url,
-                str(error) or "the store is slow",
+            self._set_pending(1)
+            log_visibly(
+                _log,
+                logging.WARNING,
+                f"the change is stored, but its note in {self.stamps.objects.url} is pending. Until "
+                f"a member or `woodpecker cluster upgrade` has written it, {risk}: "
+                f"{str(error) or 'the store is slow'}",
             )
+
+    def _count_pending(self) -> int:
+        return self._pending
+
+    def _set_pending(self, count: int) -> None:
+        self._pending = count
+        if self._level is not None:
+            self._level.report(self._count_pending)
 
     def update_soon(self) -> None:
         """Have ``follow`` update the notes."""
         self._due.set()
 
-    async def follow(self) -> None:
-        """Keep the notes up to date for a member, until cancelled."""
+    async def follow(self, level: Level) -> None:
+        """Keep the notes up to date for a member, until cancelled. ``level`` shows a backlog."""
+        self._level = level
+        level.add(self._count_pending)
+        try:
+            await self._follow()
+        finally:
+            self._level = None
+            level.remove(self._count_pending)
+
+    async def _follow(self) -> None:
         # A process may have died between a change and its note. Where looking for that costs
         # money, it is left to the next start of a member.
         pause_s = None if is_billed(self._records.store.url) else LIST_MS / 1000
@@ -178,8 +205,10 @@ class ServiceNotes:
                 await self.update()
             except WoodpeckerError as error:
                 _log.debug("the service's notes cannot be written yet: %s", error)
+                self._set_pending(1)
                 await self._runtime.sleep_ms(POLL_MS)
                 continue
+            self._set_pending(0)
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self._due.wait()

@@ -24,6 +24,7 @@ from woodpecker.testing.internal.model.hearing import HEARING
 from woodpecker.testing.internal.model.joining import JOINING
 from woodpecker.testing.internal.model.manifest.cases import MANIFEST
 from woodpecker.testing.internal.model.object.cases import OBJECT
+from woodpecker.testing.internal.model.other_metadata import OTHER_METADATA
 from woodpecker.testing.internal.model.quorum.cases import QUORUM
 from woodpecker.testing.internal.model.segment_life.cases import SEGMENTS
 from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
@@ -34,7 +35,19 @@ from woodpecker.testing.internal.stream_model.cases import PARTS as STREAM_PARTS
 
 WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|---|"
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
-OF_LOGS = (QUORUM, OBJECT, GAPS, STALENESS, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
+OF_LOGS = (
+    QUORUM,
+    OBJECT,
+    GAPS,
+    STALENESS,
+    OTHER_METADATA,
+    FILE,
+    SPARES,
+    SEGMENTS,
+    MANIFEST,
+    STANDBY,
+    SNAPSHOTS,
+)
 OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE, VERDICTS, ADOPTION)
 PARTS = {part.name: part for part in (*OF_LOGS, *OF_CLUSTERS, *STREAM_PARTS)}
 
