@@ -79,7 +79,7 @@ class Channels:
         await send(channel, new.values[len(old.values) :])
         if new.age_s != old.age_s:
             await self.client.alter_channel(name, retention_age_s=new.age_s)
-        offsets = {channel.vcid: Committed(offset=new.position)}
+        offsets = {channel.vcid: Committed(offset=new.position, leader_epoch=-1, metadata="")}
         await self.service.context.groups.log_of("g").commit("g", offsets)
 
     async def content(self, name):

@@ -158,7 +158,11 @@ def _within(
         channel, end = ends[key]
         # Another copier, or a promotion, may know of a later end and have committed that.
         end = max(end, here.get(channel.vcid, 0))
-        wanted[key] = found[key] if found[key].offset <= end else Committed(offset=end)
+        wanted[key] = (
+            found[key]
+            if found[key].offset <= end
+            else Committed(offset=end, leader_epoch=-1, metadata="")
+        )
     return wanted
 
 

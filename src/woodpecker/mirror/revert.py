@@ -279,7 +279,7 @@ class Revert:
             wanted = {
                 (one.topic, one.partition): offsets[one.topic, one.partition]
                 if one.wanted == one.here
-                else Committed(offset=one.wanted)
+                else Committed(offset=one.wanted, leader_epoch=-1, metadata="")
                 for one in step.offsets
             }
             await patiently(partial(_commit, self._link.source, step.group, wanted))

@@ -266,7 +266,9 @@ class Source:
             if one.error_code not in (Error.UNSTABLE_OFFSET_COMMIT, Error.GROUP_ID_NOT_FOUND):
                 require(one.error_code, f"return the offsets of group {group.name}")
         return {
-            key: Committed(offset=one.committed_offset, metadata=one.metadata or "")
+            key: Committed(
+                offset=one.committed_offset, metadata=one.metadata or "", leader_epoch=-1
+            )
             for key, one in found.items()
             if one.committed_offset >= 0
         }

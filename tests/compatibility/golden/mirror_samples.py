@@ -7,7 +7,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.write.admission import meta_of
 
-_OFFSETS = ((20, Committed(offset=5_000_000_001, metadata="m")),)
+_OFFSETS = ((20, Committed(offset=5_000_000_001, metadata="m", leader_epoch=-1)),)
 
 # Each record with its vcid and its first offset.
 HISTORY: list[tuple[kinds.Body, int, int]] = [

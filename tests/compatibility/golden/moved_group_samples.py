@@ -10,7 +10,9 @@ from woodpecker.streaming.core.write.admission import meta_of
 
 def folded() -> Fold:
     def offsets(*vcids: int) -> tuple[tuple[int, Committed], ...]:
-        return tuple((vcid, Committed(offset=vcid * 10)) for vcid in vcids)
+        return tuple(
+            (vcid, Committed(offset=vcid * 10, leader_epoch=-1, metadata="")) for vcid in vcids
+        )
 
     fold = Fold()
     history: list[kinds.Body] = [

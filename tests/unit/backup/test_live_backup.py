@@ -166,12 +166,18 @@ async def test_a_group_is_not_restored_beyond_the_end_of_a_partition(tmp_path):
         await cluster.create(member, VCID + 1)
         await (await produce(cluster, member)).put(b"a", b"b", b"c")
         # This is what the log of the group says if it is copied after those of its partitions.
-        ahead = {VCID: Committed(offset=9, metadata="m"), VCID + 1: Committed(offset=0)}
+        ahead = {
+            VCID: Committed(offset=9, metadata="m", leader_epoch=-1),
+            VCID + 1: Committed(offset=0, leader_epoch=-1, metadata=""),
+        }
         await LedGroupLog(member.leader).commit("billing", ahead)
         await asyncio.sleep(3)
         await back_up(cluster, tmp_path)
     async with restored(tmp_path) as (copy, member):
-        expected = ((VCID, Committed(offset=3, metadata="m")), (VCID + 1, Committed(offset=0)))
+        expected = (
+            (VCID, Committed(offset=3, metadata="m", leader_epoch=-1)),
+            (VCID + 1, Committed(offset=0, leader_epoch=-1, metadata="")),
+        )
         assert member.leader.sequencer.fold.groups["billing"].offsets == expected
         # No owner may fall back to a checkpoint with the offsets as they were.
         record = (await copy.admin.load(CHECKPOINTS.key(copy.log.log_id))).record

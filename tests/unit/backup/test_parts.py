@@ -164,11 +164,16 @@ async def test_groups_subscriptions_and_queues_continue_where_they_were():
         group = service.context.groups.log_of("billing")
         await group.commit(
             "billing",
-            {orders.vcid: Committed(offset=7, metadata="m"), kept.vcid: Committed(offset=0)},
+            {
+                orders.vcid: Committed(offset=7, metadata="m", leader_epoch=-1),
+                kept.vcid: Committed(offset=0, leader_epoch=-1, metadata=""),
+            },
         )
         await here.back_up()
         await client.delete_channel("orders")
-        await group.commit("billing", {kept.vcid: Committed(offset=3)})
+        await group.commit(
+            "billing", {kept.vcid: Committed(offset=3, leader_epoch=-1, metadata="")}
+        )
         found = (await bring_back(here, service, "orders"))["orders"]
         assert (found.messages, found.groups, found.subscriptions) == (
             10,
@@ -177,7 +182,7 @@ async def test_groups_subscriptions_and_queues_continue_where_they_were():
         )
         orders = await client.open_channel("orders")
         committed = await service.context.groups.committed("billing")
-        assert committed[orders.vcid] == Committed(offset=7, metadata="m")
+        assert committed[orders.vcid] == Committed(offset=7, metadata="m", leader_epoch=-1)
         assert committed[kept.vcid].offset == 3
         await send(orders, [10])
         async with orders.subscribe("mine") as subscription:
@@ -288,7 +293,9 @@ async def test_a_restore_that_is_killed_at_any_request_leaves_all_or_nothing_and
         orders = await client.create_channel("orders", partitions=3)
         await fill(service, orders, 0)
         await here.append("ledger", 3)
-        await service.context.groups.log_of("g").commit("g", {orders.vcid: Committed(offset=1)})
+        await service.context.groups.log_of("g").commit(
+            "g", {orders.vcid: Committed(offset=1, leader_epoch=-1, metadata="")}
+        )
         before, entries = (
             await everything(client, "orders"),
             (await entries_of(here.store, "ledger"))["ledger"],

@@ -74,7 +74,7 @@ async def test_a_log_whose_deletion_was_interrupted_is_restored():
 async def test_a_restored_channel_that_differs_between_the_same_ends_is_reported(change, caplog):
     async def acknowledge(channel, offset):
         await service.context.groups.log_of("g").commit(
-            "g", {channel.vcid: Committed(offset=offset)}
+            "g", {channel.vcid: Committed(offset=offset, leader_epoch=-1, metadata="")}
         )
         if change != "group 'g'":
             async with channel.subscribe("mine") as subscription:

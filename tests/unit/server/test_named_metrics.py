@@ -103,7 +103,10 @@ class Cluster:
             for leader in self.leaders().values()
             for vcid, channel in leader.sequencer.fold.vchannels.items()
         }
-        by_vcid = {vcids[partition_name(topic, k)]: Committed(offset=v) for k, v in offsets.items()}
+        by_vcid = {
+            vcids[partition_name(topic, k)]: Committed(offset=v, leader_epoch=-1, metadata="")
+            for k, v in offsets.items()
+        }
         await LedGroupLog(self.leaders()["p0"]).commit(group, by_vcid)
 
     async def fill(self, topic, *counts):

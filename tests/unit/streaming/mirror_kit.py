@@ -64,7 +64,7 @@ class Copier:
         """Copy a group's offset, and return the one that it has here afterwards."""
         part = (await self.parts())[partition]
         seen = seen or await self.mirrors.group(group, [part])
-        offsets = [(part, Committed(offset=offset, leader_epoch=LEADER_EPOCH))]
+        offsets = [(part, Committed(offset=offset, leader_epoch=LEADER_EPOCH, metadata=""))]
         return (await self.mirrors.commit(seen, offsets)).offsets.get(part.vcid, -1)
 
     async def promote(self, ends):

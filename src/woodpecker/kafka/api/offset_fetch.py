@@ -116,7 +116,7 @@ async def _look_up(
 def _fetched(
     found: Mapping[str, Mapping[int, Committed | None]], errors: Mapping[str, Error]
 ) -> list[FetchedOffsets]:
-    nothing = Committed(offset=-1)
+    nothing = Committed(offset=-1, leader_epoch=-1, metadata="")
     return [
         FetchedOffsets(
             name=name,

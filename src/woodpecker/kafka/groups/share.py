@@ -60,5 +60,5 @@ def as_consumers(
 ) -> tuple[LiveGroup, StoredGroup]:
     """Show a share group as a consumer group, so that the same permissions apply to both."""
     target = {key: one.assigned for key, one in members.items()}
-    offsets = tuple((vcid, Committed(offset=0)) for vcid in vcids)
+    offsets = tuple((vcid, Committed(offset=0, leader_epoch=-1, metadata="")) for vcid in vcids)
     return as_classic(Consumers(members=members, target=target)), StoredGroup(offsets=offsets)

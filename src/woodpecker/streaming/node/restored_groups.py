@@ -26,7 +26,7 @@ async def restore_group(leader: PchannelLeader, request: RestoreGroup) -> Done:
         raise invalid(f"{name!r} is a share group now")
     # A delayed repeat must not undo what a consumer has committed since.
     offsets = [
-        (vcid, Committed(offset=offset, metadata=metadata))
+        (vcid, Committed(offset=offset, metadata=metadata, leader_epoch=-1))
         for vcid, offset, metadata in zip(
             request.vcids, request.offsets, request.metadata, strict=True
         )

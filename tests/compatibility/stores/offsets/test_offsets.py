@@ -29,4 +29,6 @@ async def test_offsets_sessions_and_groups_go_on(path, tmp_path):
         older = before["older/0"]
         assert older["end"] - older["start"] == 23
         assert await send(await ports.partition("older"), b"23") == older["end"]
-        await ports.groups.log_of("left").commit("left", {1: Committed(offset=3)})
+        await ports.groups.log_of("left").commit(
+            "left", {1: Committed(offset=3, leader_epoch=-1, metadata="")}
+        )

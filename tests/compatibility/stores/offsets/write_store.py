@@ -64,7 +64,7 @@ async def write_newer(ports: Ports) -> None:
     )
     await readers.record("readers", generation)
     await readers.commit("readers", {vcid: Committed(offset=7, leader_epoch=1, metadata="m")})
-    await left.commit("left", {vcid: Committed(offset=2)})
+    await left.commit("left", {vcid: Committed(offset=2, leader_epoch=-1, metadata="")})
 
 
 async def write(directory: Path) -> None:

@@ -84,7 +84,7 @@ BODIES: list[Body] = [
     Cut(before=9, offset=4),
     Keep(retention_age_s=None),
     Keep(retention_age_s=5),
-    Commit(group="g", offsets=((7, Committed(offset=3, metadata="m")),)),
+    Commit(group="g", offsets=((7, Committed(offset=3, metadata="m", leader_epoch=-1)),)),
     Rebalance(group="g", generation=Generation(number=1, members=(Member(id="m", client="c"),))),
     Forget(group="g"),
     Forget(group="g", vcids=(7, 8)),

@@ -26,7 +26,12 @@ def test_the_keys_of_a_channel_follow_every_change_and_copies_are_independent():
 def test_commits_keep_one_offset_for_each_partition_in_order():
     chance, group, expected = random.Random(1), Group(), {}
     for tick in range(200):
-        offsets = {chance.randrange(30): Committed(offset=chance.randrange(3)) for _ in range(4)}
+        offsets = {
+            chance.randrange(30): Committed(
+                offset=chance.randrange(3), leader_epoch=-1, metadata=""
+            )
+            for _ in range(4)
+        }
         assert set(changes(group, offsets, tick)) == offsets.items() - expected.items()
         group = committed(group, offsets.items(), tick)
         expected |= offsets

@@ -45,13 +45,22 @@ async def one_home() -> AsyncIterator[tuple[Cluster, Member, LedGroups]]:
 async def test_commits_and_generations_are_there_for_the_next_owner():
     async with one_home() as (cluster, _, groups):
         log = groups.log_of("g")
-        await log.commit("g", {1: Committed(offset=5), 2: Committed(offset=6, metadata="é")})
+        await log.commit(
+            "g",
+            {
+                1: Committed(offset=5, leader_epoch=-1, metadata=""),
+                2: Committed(offset=6, metadata="é", leader_epoch=-1),
+            },
+        )
         await log.record("g", Generation(number=3, leader="m1", members=MEMBERS))
-        await log.commit("g", {1: Committed(offset=7)})
+        await log.commit("g", {1: Committed(offset=7, leader_epoch=-1, metadata="")})
         await log.forget("g", [2])
         other = await cluster.node("n2")
         await cluster.assign(other)
-        for wrong in (log.commit("g", {1: Committed(offset=9)}), log.prove()):
+        for wrong in (
+            log.commit("g", {1: Committed(offset=9, leader_epoch=-1, metadata="")}),
+            log.prove(),
+        ):
             with pytest.raises(KafkaRefusal) as caught:
                 await wrong
             assert caught.value.reason is Error.NOT_LEADER_OR_FOLLOWER
@@ -65,8 +74,8 @@ async def test_commits_and_generations_are_there_for_the_next_owner():
         assert led == [after.log_of("g")]
         await led[0].prove()
         group = led[0].groups["g"]
-        assert group.offsets == ((1, Committed(offset=7)),)
-        assert await after.committed("g") == {1: Committed(offset=7)}
+        assert group.offsets == ((1, Committed(offset=7, leader_epoch=-1, metadata="")),)
+        assert await after.committed("g") == {1: Committed(offset=7, leader_epoch=-1, metadata="")}
         assert await after.committed("another") == {}
         assert group.generation == Generation(number=3, leader="m1", members=MEMBERS)
         await after.close()
@@ -79,12 +88,12 @@ async def test_a_commit_that_changes_nothing_is_written_now_and_then(
     monkeypatch.setattr(rules, "SAID_AGAIN_US", 60_000_000)
     async with one_home() as (cluster, member, groups):
         log, sequencer = groups.log_of("g"), member.leader.sequencer
-        await log.commit("g", {1: Committed(offset=5)})
+        await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
         written = sequencer.fold.groups["g"].tick
-        await log.commit("g", {1: Committed(offset=5)})
+        await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
         assert sequencer.fold.groups["g"].tick == written
         await cluster.runtime.sleep_ms(61_000)
-        await log.commit("g", {1: Committed(offset=5)})
+        await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
         assert sequencer.fold.groups["g"].tick > written
 
 
@@ -92,7 +101,10 @@ async def test_a_commit_that_changes_nothing_is_written_now_and_then(
 async def test_many_offsets_are_one_commit():
     async with one_home() as (_, _, groups):
         log = groups.log_of("g")
-        offsets = {vcid: Committed(offset=vcid, metadata="x" * 30) for vcid in range(1, 10_000)}
+        offsets = {
+            vcid: Committed(offset=vcid, metadata="x" * 30, leader_epoch=-1)
+            for vcid in range(1, 10_000)
+        }
         await log.commit("g", offsets)
         assert dict(log.groups["g"].offsets) == offsets
         await log.forget("g", list(offsets)[:-1])
@@ -106,8 +118,8 @@ async def test_groups_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(driver, "LOOK_AT_OWNER_MS", 1_000)
     async with one_home() as (cluster, _, groups):
         log = groups.log_of("g")
-        await log.commit("idle", {1: Committed(offset=5)})
-        await log.commit("busy", {1: Committed(offset=5)})
+        await log.commit("idle", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
+        await log.commit("busy", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
         await log.record("busy", Generation(number=1, members=MEMBERS))
         await log.record("left", Generation(number=2))
         await cluster.runtime.sleep_ms(55_000)
@@ -142,11 +154,13 @@ async def test_a_replaced_home_is_noticed_while_it_has_members():
 async def test_a_client_that_hangs_up_during_its_commit_ends_no_owner():
     async with one_home() as (_, _, groups):
         log = groups.log_of("g")
-        commit = asyncio.ensure_future(log.commit("g", {1: Committed(offset=5)}))
+        commit = asyncio.ensure_future(
+            log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
+        )
         await asyncio.sleep(0)
         assert commit.cancel()
         await log.prove()
-        assert log.groups["g"].offsets == ((1, Committed(offset=5)),)
+        assert log.groups["g"].offsets == ((1, Committed(offset=5, leader_epoch=-1, metadata="")),)
 
 
 @on_virtual_time
@@ -155,17 +169,24 @@ async def test_a_commit_that_arrives_during_the_proof_is_not_shown_before_it_is_
 ):
     async with one_home() as (cluster, member, groups):
         log, writes = groups.log_of("g"), []
-        await log.commit("g", {1: Committed(offset=5)})
+        await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
         prove = log.leader.prove
 
         async def prove_beside_a_commit():
             await prove()
             member.site.on_objects.script("create", Fault.HELD)
-            writes.append(asyncio.ensure_future(log.commit("g", {1: Committed(offset=9)})))
+            writes.append(
+                asyncio.ensure_future(
+                    log.commit("g", {1: Committed(offset=9, leader_epoch=-1, metadata="")})
+                )
+            )
             await cluster.runtime.sleep_ms(20)
 
         monkeypatch.setattr(log.leader, "prove", prove_beside_a_commit)
         found, is_durable = await groups.committed("g"), writes[0].done()
         member.site.on_objects.calm()
         await writes[0]
-        assert (found, is_durable) == ({1: Committed(offset=5)}, False)
+        assert (found, is_durable) == (
+            {1: Committed(offset=5, leader_epoch=-1, metadata="")},
+            False,
+        )

@@ -138,7 +138,10 @@ def _write(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedO
     # The flag would replace the members that a group has here.
     subscribes = request.subscribes and not has_moved(leader.sequencer.fold, group)
     # The source's leader epoch is left out. A consumer would wait for a leader that has reached it.
-    offsets = {one.vcid: Committed(offset=one.offset, metadata=one.metadata) for one in wanted}
+    offsets = {
+        one.vcid: Committed(offset=one.offset, metadata=one.metadata, leader_epoch=-1)
+        for one in wanted
+    }
     seen, sequencer = {one.vcid: one.expected for one in wanted}, leader.sequencer
     if changed := offsets_to_copy(
         sequencer.fold, group, offsets, seen, sequencer.next_tick, subscribes=subscribes

@@ -71,7 +71,11 @@ class Shared(NamedTuple):
     fault: str | None = None
 
     def offset(self, vcid: int) -> int:
-        return dict((self.row or Group()).offsets).get(vcid, Committed(offset=-1)).offset
+        return (
+            dict((self.row or Group()).offsets)
+            .get(vcid, Committed(offset=-1, leader_epoch=-1, metadata=""))
+            .offset
+        )
 
     def with_service(self, vcid: int, service: Service) -> Shared:
         pairs = zip(VCIDS, self.services, strict=True)
@@ -133,7 +137,10 @@ class SharedModel(Model[Shared]):
                 moved = service._replace(here=service.source)
                 yield f"service {vcid} moves", joined.with_service(vcid, moved)
             for offset in () if service.here is None else (1, 2):
-                own = kinds.Commit(group=GROUP, offsets=((vcid, Committed(offset=offset)),))
+                own = kinds.Commit(
+                    group=GROUP,
+                    offsets=((vcid, Committed(offset=offset, leader_epoch=-1, metadata="")),),
+                )
                 after = _after(state, own).with_service(
                     vcid, service._replace(here=offset, has_committed=True)
                 )
@@ -141,7 +148,7 @@ class SharedModel(Model[Shared]):
 
     def _copied(self, state: Shared, vcid: int, service: Service) -> Shared:
         fold, seen = _fold_of(state.row, state.is_copy), {vcid: state.offset(vcid)}
-        wanted = {vcid: Committed(offset=service.source)}
+        wanted = {vcid: Committed(offset=service.source, leader_epoch=-1, metadata="")}
         if service.source < 0:
             vcids = self._rules.to_remove(fold, GROUP, seen)
             state = _after(state, kinds.Forget(group=GROUP, vcids=vcids)) if vcids else state

@@ -169,13 +169,15 @@ class GroupModel(Model[GroupState]):
             requests = state.requests | {(seen, state.source)}
             yield ("a copier asks the source",), state._replace(requests=requests)
         for seen, offset in state.requests:
-            offsets = {VCID: Committed(offset=offset)}
+            offsets = {VCID: Committed(offset=offset, leader_epoch=-1, metadata="")}
             if changed := self.rules.offsets_to_copy(fold, GROUP, offsets, {VCID: seen}, NOW):
                 copied = kinds.MirroredCommit(group=GROUP, offsets=changed)
                 yield ("a copier commits", offset), state._replace(log=(*log, copied))
         joined = kinds.Rebalance(group=GROUP, generation=Generation(number=1))
         yield ("a member joins",), state._replace(log=(*log, joined))
-        own = kinds.Commit(group=GROUP, offsets=((VCID, Committed(offset=1)),))
+        own = kinds.Commit(
+            group=GROUP, offsets=((VCID, Committed(offset=1, leader_epoch=-1, metadata="")),)
+        )
         yield ("a consumer commits here",), state._replace(log=(*log, own))
 
 

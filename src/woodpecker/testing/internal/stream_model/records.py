@@ -305,7 +305,7 @@ class RecordsModel(Model[State]):
         """One member commits 1, 2, ...; a new one asks where to begin."""
         is_lost = self.logs.shared(owner.view, state.log) not in (owner.view, state.log)  # it ends
         if state.committing is None and state.committed < self.setup.commits and not is_lost:
-            offsets = ((VCID, Committed(offset=state.committed + 1)),)
+            offsets = ((VCID, Committed(offset=state.committed + 1, leader_epoch=-1, metadata="")),)
             view = self._add(owner.view, Commit(group=GROUP, offsets=offsets))
             after = self._with(state, number, owner._replace(view=view))
             yield ("owner", number, "gets a commit"), after._replace(committing=(number, view))

@@ -271,7 +271,9 @@ class KafkaReaderUser:
         _, vcid = await line.leader(self._book.name)
 
         async def commit(side: Side) -> None:
-            await side.groups.log_of(self._group).commit(self._group, {vcid: Committed(offset=at)})
+            await side.groups.log_of(self._group).commit(
+                self._group, {vcid: Committed(offset=at, leader_epoch=-1, metadata="")}
+            )
 
         await line.call(await line.home(self._group), commit)
         self._book.committed[self._group] = at
