@@ -30,8 +30,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.waves import together
 
-HALVED, LARGE, PARTITIONS = 400, 2_500, 1_000
-FORMING_MAX_S, PROBE_S, HEARTBEAT_S = 40.0, 0.02, 3.0
+HALVED, LARGE, PARTITIONS = 400, 2_500, 200
+FORMING_MAX_S, PROBE_S, HEARTBEAT_S = 25.0, 0.02, 3.0
 
 
 class _Member:
@@ -138,7 +138,7 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
 
 def _client(server: DistantServer) -> KafkaClient:
     host, port = server.kafka.rsplit(":", 1)
-    return KafkaClient(host, int(port), timeout_s=2 * FORMING_MAX_S)
+    return KafkaClient(host, int(port), timeout_s=SESSION_MS / 1000)
 
 
 @asynccontextmanager
