@@ -1,7 +1,10 @@
-"""The rule that lets clients who were just answered join the next block of a distant bucket.
+"""The rules that hold or hurry the next block of a busy log in a distant bucket.
 
 On a busy log, the next block would leave the moment the last one is acknowledged. A client that
 waits for each response would always just miss it, and so wait for two PUTs instead of one.
+
+A hold does not help a client that comes from another log, because it arrives at a random time.
+Its block can be hurried instead, which means that it is sent beside the one in flight.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ SMOOTHING = 16
 LONGEST_SHARE = 0.75
 # A client that was answered late does not linger again, so this only covers its round trip.
 RETURN_MS = 6.0
+# A hurried block can add a PUT to the bill. A log may hurry one this often, and saves up a few.
+HURRY_EVERY_MS, SAVED_HURRIES = 125.0, 4
 
 
 class Hold:
@@ -27,7 +32,7 @@ class Hold:
     """
 
     def __init__(self) -> None:
-        self.until_ms = self._begun_ms = -math.inf
+        self.until_ms = self._begun_ms = self._hurried_until_ms = -math.inf
         self._put_ms = 0.0
         self._missing = 0
 
@@ -51,6 +56,16 @@ class Hold:
     def answered(self, now_ms: float) -> None:
         """Note that the read of such a client has ended."""
         self.until_ms = min(self.until_ms, max(self._begun_ms + HOLD_MS, now_ms + RETURN_MS))
+
+    def may_hurry(self, now_ms: float, *, in_flight: int) -> bool:
+        """Return whether a partial block would wait now, and may skip that wait [C660]."""
+        would_wait = in_flight == 1 or (not in_flight and self.until_ms > now_ms)
+        return would_wait and self._put_ms >= SLOW_PUT_MS and self._hurried_until_ms <= now_ms
+
+    def hurried(self, now_ms: float) -> None:
+        """Note a block that has skipped its wait."""
+        saved_from_ms = now_ms - SAVED_HURRIES * HURRY_EVERY_MS
+        self._hurried_until_ms = max(self._hurried_until_ms, saved_from_ms) + HURRY_EVERY_MS
 
     def arrived(self, batches: int) -> None:
         """Note batches that have just been queued."""

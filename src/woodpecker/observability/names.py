@@ -137,6 +137,12 @@ class Counter(Name):
         (),
         "requests that added participants to a Kafka transaction without a write",
     )
+    KAFKA_TXN_HURRIED = (
+        "kafka_txn_hurried",
+        "blocks",
+        (),
+        "blocks that a busy log sent early for a Kafka transaction that spans logs",
+    )
     STREAM_DELIVERED = "stream_delivered", "messages", (), "messages sent to consumers"
     STREAM_QUOTA_READ = (
         "stream_quota_read_bytes",

@@ -51,7 +51,7 @@ TARGETS = {
     3: {
         # On idle logs, a transaction saves only one of its six writes.
         "transaction": Target(7),
-        "busy_transaction": Target(of_old_wait=0.8),
+        "busy_transaction": Target(7.5, of_old_wait=0.8),
         "busy_wide_transaction": Target(of_old_wait=0.8),
         "transaction_offsets": Target(1.5),
         "idempotent": Target(2.5, of_old_wait=0.8),

@@ -27,6 +27,7 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Accounts, Quotas
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import ClockReading, Rejected
+from woodpecker.streaming.node.txn.writing import hurry_if_spanning
 
 LATER_MS = 100
 # Batches wait this long for a log that has no space, for example on a full disk. After that they
@@ -78,6 +79,7 @@ class BatchAppender:
         self._now_us, self._count_ack = leader.runtime.now_us, leader.counts.ack
         self._loop = asyncio.get_running_loop()
         self._gathered: list[Sent] = []
+        self._opening: set[str] = set()  # the ids whose transactions reach a partition in this turn
         self._is_waiting = False  # for room, after which a task writes what is gathered
         self._full_since_ms: float | None = None
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
@@ -152,6 +154,9 @@ class BatchAppender:
                         held.pop((sent.vcid, records.producer), None)
         except Exception as error:  # noqa: BLE001  even a bug affects only the batch that meets it
             judged = error
+        if self._opening:
+            hurry_if_spanning(self._leader, self._opening)
+            self._opening.clear()
         if written:
             self._full_since_ms = None
             if over_quota:
@@ -174,6 +179,9 @@ class BatchAppender:
         number = self._sequenced.transaction_of_write(sent.vcid, who, verified, now.monotonic_us)
         if isinstance(number, Refuse):
             return number
+        # The later batches of a long transaction would only use up the log's allowance [C660].
+        if verified is not None:
+            self._opening.add(name)
         return TxnRecords(**asdict(records), number=number, transactional_id=name)
 
     # --- outcomes ---

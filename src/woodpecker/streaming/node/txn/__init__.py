@@ -21,6 +21,9 @@ transactions. ``kafka/api/transactions.py`` checks the permissions, and
 4. EndTxn is answered when the markers are durable, or after two seconds. The record that marks the
    transaction as complete is written later, together with the next record of that transactional id.
 
+A transaction that spans logs would wait for the block in flight at each of these writes, so
+``writing.py`` has its blocks sent at once, within the allowance of ``core/hold.py``.
+
 Readers and the archiver ask ``streaming/node/read/isolation.py`` which transactions are open and
 how the others ended. It follows only acknowledged records, by the rules of
 ``streaming/core/read/isolation.py``.

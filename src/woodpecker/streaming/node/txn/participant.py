@@ -31,7 +31,7 @@ from woodpecker.streaming.core.txn.records import (
 from woodpecker.streaming.core.write.admission import read_only
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import LAST_TIMEOUT_MS, Peers
-from woodpecker.streaming.node.txn.writing import check_level, prove
+from woodpecker.streaming.node.txn.writing import check_level, hurry, hurry_if_spanning, prove
 from woodpecker.streaming.requests import FindTxn, VerifyTxn, WriteTxnMarkers
 
 ASK_TIMEOUT_S = 5.0
@@ -110,6 +110,7 @@ async def commit_offsets(
             offsets=part,
         )
         leader.write_record(record)
+    hurry_if_spanning(leader, [who.transactional_id])
     await leader.settled()
 
 
@@ -157,6 +158,7 @@ async def _write_own_markers(leader: PchannelLeader, request: WriteTxnMarkers) -
     targets: Sequence[Target] = (*request.vcids, *request.groups)
     for target in targets:
         _mark(leader, target, request.producer, request.number, is_commit=request.is_commit)
+    hurry(leader)
     # A replaced leader does not know the channels that were created since [C7].
     await (prove(leader) if is_unknown else leader.settled())
 

@@ -2,13 +2,33 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
+from woodpecker.streaming.core.txn.participant import spans_logs
 from woodpecker.streaming.node.leader import PchannelLeader
 
 
 async def check_level(leader: PchannelLeader) -> None:
     """Raise Refused unless the log may hold the records of transactions [C49]."""
     await leader.require_level(KAFKA_TRANSACTIONS, "a Kafka transaction")
+
+
+def hurry(leader: PchannelLeader) -> None:
+    """Send what a transaction across logs has just written at once, if the log allows it [C660]."""
+    if leader.sequencer.may_hurry():
+        leader.sequencer.hurry()
+        leader.counts.add(Counter.KAFKA_TXN_HURRIED)
+
+
+def hurry_if_spanning(leader: PchannelLeader, transactional_ids: Iterable[str]) -> None:
+    """Do the same if one of these ids has an open transaction that spans logs."""
+    # This is asked first, because the other question can visit all participants.
+    if leader.sequencer.may_hurry() and any(
+        spans_logs(leader.sequencer.fold, leader.name, name) for name in transactional_ids
+    ):
+        hurry(leader)
 
 
 async def prove(leader: PchannelLeader) -> None:
