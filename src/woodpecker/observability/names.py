@@ -143,6 +143,12 @@ class Counter(Name):
         (),
         "blocks that a busy log sent early for a Kafka transaction that spans logs",
     )
+    STREAM_REQUEST_COST = (
+        "stream_request_cost_us",
+        "us",
+        ("pchannel", "kind"),
+        "CPU time of a log's batches and of its coordination, as rebalancing estimates it",
+    )
     STREAM_DELIVERED = "stream_delivered", "messages", (), "messages sent to consumers"
     STREAM_QUOTA_READ = (
         "stream_quota_read_bytes",

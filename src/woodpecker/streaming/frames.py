@@ -359,6 +359,7 @@ class NodeStatus:
     health: HealthReport | None = None  # None from older versions and from a single server
     is_stopping: bool = False  # it accepts no more pchannels
     memory: MemoryReport | None = None  # None from older versions
+    counts_requests: bool = False  # whether ``traffic`` has them, unlike that of older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

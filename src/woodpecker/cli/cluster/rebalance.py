@@ -86,11 +86,15 @@ def rebalance(
 
 def plan_lines(plan: RebalancePlan) -> list[str]:
     """Describe a plan and its consequences."""
-    head = ("process", "partitions", "afterwards", "MB/s", "afterwards")
+    head = ["process", "partitions", "afterwards", "MB/s", "afterwards"]
     rows = [
-        (one.node, one.before, one.after, *map(_mb_s, (one.before_bytes_s, one.after_bytes_s)))
+        [one.node, one.before, one.after, *map(_mb_s, (one.before_bytes_s, one.after_bytes_s))]
         for one in plan.processes
     ]
+    if any(one.before_request_us for one in plan.processes):
+        head += ["cores for requests", "afterwards"]
+        for row, one in zip(rows, plan.processes, strict=True):
+            row += [f"{us / 1e6:.2f}" for us in (one.before_request_us, one.after_request_us)]
     lines = list(table_lines(head, rows, None))
     if plan.hot_partitions:
         lines += ["", *map(str, plan.hot_partitions)]

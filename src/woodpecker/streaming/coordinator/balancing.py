@@ -10,8 +10,15 @@ from woodpecker.streaming.core.cluster import balance
 from woodpecker.streaming.core.cluster.assignment import NodeLife, is_admitting
 from woodpecker.streaming.core.cluster.balance import PchannelLoad
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
-from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s
-from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate, averaged, rates_in
+from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s, total_request_us
+from woodpecker.streaming.core.cluster.traffic import (
+    UNKNOWN,
+    SlotRate,
+    averaged,
+    counted_part,
+    load_of,
+    rates_in,
+)
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Cession
@@ -38,6 +45,7 @@ class Balancer:
         self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
         self._measured_ms = self._began_ms
         self._rates: dict[str, Mapping[int, SlotRate]] = {}  # by pchannel and slot
+        self._counted_part = 0.0  # of the time of requests
         self.policy = Policy()
         self.level = 1  # of features
 
@@ -56,14 +64,27 @@ class Balancer:
             if record.owner is not None and status is not None and is_admitting(status):
                 latest = rates_in(self._membership.traffic(record.owner.node, name), status.bytes_s)
                 self._rates[name] = averaged(self._rates.get(name, latest), latest, part)
+        # A log would look lighter on an older member, and could be moved back and forth [C662].
+        is_known = all(
+            self._membership.counts_requests(one.node) for one in self._membership.fit(self.level)
+        )
+        request_us = sum(total_request_us(self._rates.get(name, {})) for name in records)
+        self._counted_part = counted_part(request_us) if is_known else 0.0
 
     def rates(self, record: PchannelRecord) -> Mapping[int, SlotRate]:
-        """Return what each slot of a log receives and serves, on average over the last seconds."""
-        return self._rates.get(record.name, {})
+        """Return the load that counts for each slot of a log, on average over the last seconds."""
+        return {
+            slot: SlotRate(rate.vcid, rate.bytes_s, self._counted_part * rate.request_us)
+            for slot, rate in self._rates.get(record.name, {}).items()
+        }
 
     def bytes_s(self, record: PchannelRecord) -> float:
-        """Return the same for the whole log."""
-        return total_bytes_s(self.rates(record))
+        """Return what the whole log receives and serves."""
+        return total_bytes_s(self._rates.get(record.name, {}))
+
+    def request_us(self, record: PchannelRecord) -> float:
+        """Return the time a second that counts for its requests."""
+        return self._counted_part * total_request_us(self._rates.get(record.name, {}))
 
     def partitions(self, record: PchannelRecord) -> int:
         """Return how many partitions a log's leader reports."""
@@ -161,7 +182,8 @@ class Balancer:
             status = self._status(record)
             if status is not None and status.state == "serving":
                 self._loads[name] = PchannelLoad(
-                    bytes_s=status.bytes_s, memory_bytes=status.memory_bytes
+                    bytes_s=load_of(status.bytes_s, self.request_us(record)),
+                    memory_bytes=status.memory_bytes,
                 )
             held[record.owner.node][name] = self._load(name)
         return held

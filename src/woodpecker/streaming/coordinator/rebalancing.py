@@ -23,8 +23,9 @@ from woodpecker.streaming.core.cluster import rebalancing, spreading
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.cluster.rebalancing import LogLoad
+from woodpecker.streaming.core.cluster.traffic import load_of
 from woodpecker.streaming.core.features import AUTOSCALING, SPLITS
-from woodpecker.streaming.core.records import Life
+from woodpecker.streaming.core.records import Life, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.metadata.features import find_level
@@ -110,7 +111,9 @@ class Rebalancer:
 
     def advice(self) -> Advice:
         """Explain an uneven load."""
-        text = rebalancing.imbalance(self._load_by_node()[1])
+        text = rebalancing.imbalance(
+            self._by_node(self._balancer.bytes_s), self._by_node(self._balancer.request_us)
+        )
         if not (text or self._watch.strained) or self._obstacle():
             return Advice()
         # Brokers describe the cluster often, and a plan visits every partition.
@@ -161,7 +164,9 @@ class Rebalancer:
         self._watch = spreading.with_members(self._watch, lives, now_ms)
         if len(lives) < 2 or self._obstacle() or not self._catalog.is_loaded:
             return
-        self._watch = spreading.with_load(self._watch, *self._load_by_node(), now_ms)
+        loads = self._by_node(lambda one: load_of(balancer.bytes_s(one), balancer.request_us(one)))
+        partitions = self._by_node(balancer.partitions)
+        self._watch = spreading.with_load(self._watch, partitions, loads, now_ms)
         is_lagging = any(map(balancer.is_lagging, self._assigner.records().values()))
         if is_lagging or not (balancer.policy.balance and self._context.may_decide()):
             return
@@ -186,15 +191,13 @@ class Rebalancer:
     def _splits_left(self) -> int:
         return MOST_SPLITS - len(self._pchannels.holders.cessions)
 
-    def _load_by_node(self) -> tuple[dict[str, int], dict[str, float]]:
-        """Return the partitions and the traffic of each fit node, without visiting any partition."""
-        partitions = dict.fromkeys(self._nodes(), 0)
-        traffic = dict.fromkeys(partitions, 0.0)
+    def _by_node(self, measure: Callable[[PchannelRecord], float]) -> dict[str, float]:
+        """Add up a measure of the logs for each fit node, without visiting any partition."""
+        totals = dict.fromkeys(self._nodes(), 0.0)
         for record in self._assigner.records().values():
-            if record.owner is not None and record.owner.node in traffic:
-                partitions[record.owner.node] += self._balancer.partitions(record)
-                traffic[record.owner.node] += self._balancer.bytes_s(record)
-        return partitions, traffic
+            if record.owner is not None and record.owner.node in totals:
+                totals[record.owner.node] += measure(record)
+        return totals
 
     def _nodes(self) -> list[str]:
         return [life.node for life in self._membership.fit(self._balancer.level)]
@@ -233,7 +236,7 @@ class Rebalancer:
         if is_bounded and _splits_in(free):
             steps = rebalancing.plan(logs, nodes, zones, self._splits_left())
         # Moving only empty logs changes no load, so that is left to the automatic plans.
-        if not any(step.partitions for step in steps):
+        if not any(step.partitions or logs[step.pchannel].coordination_us for step in steps):
             steps = []
         split = {step.pchannel for step in steps if step.slots}
         return RebalancePlan(

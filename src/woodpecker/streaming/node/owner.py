@@ -261,7 +261,7 @@ class PchannelOwner:
             return None
         traffic = self.leader.counts.last_second
         # Without even an empty report, the records of groups would look like an older leader's messages.
-        return traffic if traffic.vcids or self._upkeep.bytes_s else None
+        return traffic if not traffic.is_idle or self._upkeep.bytes_s else None
 
     async def close(self) -> None:
         """Stop at once, in any state. Acknowledged data is safe.

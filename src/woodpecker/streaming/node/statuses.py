@@ -105,6 +105,7 @@ class Statuses:
             bill=self._billing.own,
             pacing=self._billing.pacing,
             traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
+            counts_requests=True,
             held_producers=self.held_producers,
             health=None if self._checkups is None else self._checkups.report,
             is_stopping=self.is_stopping,

@@ -101,6 +101,7 @@ async def committed(
 
     Raises: Refused (MOVED, UNAVAILABLE).
     """
+    leader.counts.lookups += 1
     # Read first: commits that arrive during the two waits are in the fold, but not durable yet.
     group = leader.sequencer.fold.groups.get(request.group)
     pending = leader.sequencer.fold.pending_offsets.get(request.group, ())

@@ -52,13 +52,20 @@ class RebalanceStep:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessShare:
-    """How many partitions a process leads before and after a plan, and what they receive and serve."""
+    """How many partitions a process leads before and after a plan, and what they receive and serve.
+
+    Attributes:
+        before_request_us, after_request_us: the CPU time a second that the plan counts for their
+            requests, and for the groups and transactions that the process coordinates.
+    """
 
     node: str
     before: int
     after: int
     before_bytes_s: int = 0
     after_bytes_s: int = 0
+    before_request_us: int = 0
+    after_request_us: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

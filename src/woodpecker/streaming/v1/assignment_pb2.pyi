@@ -526,18 +526,22 @@ class RebalanceStep(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., partitions: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ProcessShare(_message.Message):
-    __slots__ = ("node", "before", "after", "before_bytes_s", "after_bytes_s")
+    __slots__ = ("node", "before", "after", "before_bytes_s", "after_bytes_s", "before_request_us", "after_request_us")
     NODE_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     BEFORE_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     AFTER_BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_REQUEST_US_FIELD_NUMBER: _ClassVar[int]
+    AFTER_REQUEST_US_FIELD_NUMBER: _ClassVar[int]
     node: str
     before: int
     after: int
     before_bytes_s: int
     after_bytes_s: int
-    def __init__(self, node: _Optional[str] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., before_bytes_s: _Optional[int] = ..., after_bytes_s: _Optional[int] = ...) -> None: ...
+    before_request_us: int
+    after_request_us: int
+    def __init__(self, node: _Optional[str] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., before_bytes_s: _Optional[int] = ..., after_bytes_s: _Optional[int] = ..., before_request_us: _Optional[int] = ..., after_request_us: _Optional[int] = ...) -> None: ...
 
 class GetDefaultRetentionRequest(_message.Message):
     __slots__ = ()

@@ -101,7 +101,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ..., readers: _Optional[int] = ..., readers_waiting: _Optional[int] = ..., read_bytes_s: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping", "memory")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health", "is_stopping", "memory", "counts_requests")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +116,7 @@ class NodeStatus(_message.Message):
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     IS_STOPPING_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -130,7 +131,8 @@ class NodeStatus(_message.Message):
     health: HealthReport
     is_stopping: bool
     memory: MemoryReport
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ..., memory: _Optional[_Union[MemoryReport, _Mapping]] = ...) -> None: ...
+    counts_requests: bool
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ..., is_stopping: bool = ..., memory: _Optional[_Union[MemoryReport, _Mapping]] = ..., counts_requests: bool = ...) -> None: ...
 
 class MemoryReport(_message.Message):
     __slots__ = ("budget_bytes", "parts", "waiters")
@@ -211,14 +213,18 @@ class HeldProducer(_message.Message):
     def __init__(self, client: _Optional[str] = ..., host: _Optional[str] = ..., topic: _Optional[str] = ..., cause: _Optional[str] = ..., requests: _Optional[int] = ..., batch_bytes: _Optional[int] = ...) -> None: ...
 
 class LogTraffic(_message.Message):
-    __slots__ = ("pchannel", "vcids", "bytes_s")
+    __slots__ = ("pchannel", "vcids", "bytes_s", "request_us", "coordination_us")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     VCIDS_FIELD_NUMBER: _ClassVar[int]
     BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_US_FIELD_NUMBER: _ClassVar[int]
+    COORDINATION_US_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     vcids: _containers.RepeatedScalarFieldContainer[int]
     bytes_s: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., bytes_s: _Optional[_Iterable[int]] = ...) -> None: ...
+    request_us: _containers.RepeatedScalarFieldContainer[int]
+    coordination_us: int
+    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., bytes_s: _Optional[_Iterable[int]] = ..., request_us: _Optional[_Iterable[int]] = ..., coordination_us: _Optional[int] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
     __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s")

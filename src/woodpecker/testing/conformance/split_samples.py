@@ -18,7 +18,17 @@ from woodpecker.streaming.requests.splits import (
 HOT = HotPartition(channel="orders", partition=7, node="n1", bytes_s=9)
 _PLAN = RebalancePlan(
     steps=[RebalanceStep(pchannel="p0", source="n1", target="n2", partitions=2, slots=[0, 250])],
-    processes=[ProcessShare(node="n1", before=4, after=2, before_bytes_s=12, after_bytes_s=9)],
+    processes=[
+        ProcessShare(
+            node="n1",
+            before=4,
+            after=2,
+            before_bytes_s=12,
+            after_bytes_s=9,
+            before_request_us=700,
+            after_request_us=500,
+        )
+    ],
     added_per_month=0.0,
     hot_partitions=[HOT],
     needs_more_logs=True,

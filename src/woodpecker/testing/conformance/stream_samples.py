@@ -239,7 +239,16 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         memory=MEMORY,
         held_producers=[HELD],
         is_stopping=True,
-        traffic=[LogTraffic(pchannel="p0", vcids=[7, 300], bytes_s=[1 << 33, 1])],
+        traffic=[
+            LogTraffic(
+                pchannel="p0",
+                vcids=[7, 300],
+                bytes_s=[1 << 33, 1],
+                request_us=[50, 100],
+                coordination_us=200,
+            )
+        ],
+        counts_requests=True,
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
     frames.NodeStatus(

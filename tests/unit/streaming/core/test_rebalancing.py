@@ -48,7 +48,7 @@ def applied(logs, steps):
             continue
         moved = [vcid for vcid in log.vcids if slot_of(vcid) in step.slots]
         kept = [vcid for vcid in log.vcids if vcid not in moved]
-        assert kept
+        assert kept or log.coordination_us
         assert len(moved) == step.partitions
         gone = {slot: rate for slot, rate in log.rates.items() if slot in step.slots}
         rates = {slot: rate for slot, rate in log.rates.items() if slot not in gone}

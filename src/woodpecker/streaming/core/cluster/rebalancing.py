@@ -2,21 +2,23 @@
 
 A split is permanent and a busy log costs requests, so whole logs are moved first, and small
 differences are left alone. Each kind of step is tried within a zone first, because consumers are
-assigned the partitions of their own zone. The load is what each slot receives and serves [C315].
+assigned the partitions of their own zone. The load is what each slot receives and serves [C315],
+and the time of its requests [C661]. A log's groups and transactional ids are one more slot, which
+has no partitions and stays in the log when that is split [C663].
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import field, replace
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
-from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate
+from woodpecker.streaming.core.cluster.traffic import COORDINATION, IDLE, UNKNOWN, SlotRate, load_of
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import ProcessShare, RebalanceStep
@@ -40,15 +42,27 @@ class LogLoad:
     is_own: bool = False
     mode: str = ""  # the mode that it is pinned to, if any
 
-    def slots(self) -> dict[int, tuple[int, float]]:
-        """Return the number of partitions and the traffic of each slot, by its lowest vcid.
+    def slots(self) -> dict[int, tuple[int, float, float]]:
+        """Return the partitions, the bytes and the requests' time of each slot, by its lowest vcid.
 
         Traffic that an older leader did not report by slot is divided among all partitions.
         """
-        known = {slot: rate.bytes_s for slot, rate in self.rates.items()}
-        each = known.get(UNKNOWN, 0.0) / max(1, len(self.vcids))
+        each = self.rates.get(UNKNOWN, IDLE).bytes_s / max(1, len(self.vcids))
         counts = Counter(map(slot_of, sorted(self.vcids)))
-        return {slot: (n, known.get(slot, 0.0) + n * each) for slot, n in counts.items()}
+        if self.coordination_us:
+            counts[COORDINATION] = 0
+        rows = ((slot, n, self.rates.get(slot, IDLE)) for slot, n in counts.items())
+        return {slot: (n, rate.bytes_s + n * each, rate.request_us) for slot, n, rate in rows}
+
+    @property
+    def coordination_us(self) -> float:
+        """The time a second that counts for its groups and transactional ids."""
+        return self.rates.get(COORDINATION, IDLE).request_us
+
+    @property
+    def load(self) -> float:
+        """The load of all its slots."""
+        return sum(load_of(bytes_s, time_us) for _, bytes_s, time_us in self.slots().values())
 
     @property
     def is_guessed(self) -> bool:
@@ -62,14 +76,23 @@ def total_bytes_s(rates: Mapping[int, SlotRate]) -> float:
     return sum(rate.bytes_s for rate in rates.values())
 
 
-def weights(partitions: Mapping[str, int], bytes_s: Mapping[str, float]) -> dict[str, float]:
-    """Return the part of the service's load that each process with partitions carries."""
-    count, traffic = sum(partitions.values()), sum(bytes_s[name] for name in partitions)
+def total_request_us(rates: Mapping[int, SlotRate]) -> float:
+    """Add up the time of their requests, and of the log's coordination."""
+    return sum(rate.request_us for rate in rates.values())
+
+
+def load_after(process: ProcessShare) -> float:
+    """Return the load that a plan leaves a process with."""
+    return load_of(process.after_bytes_s, process.after_request_us)
+
+
+def weights(partitions: Mapping[str, float], loads: Mapping[str, float]) -> dict[str, float]:
+    """Return the part of the service's load that each process carries."""
+    count, traffic = sum(partitions.values()), sum(loads[name] for name in partitions)
     part = TRAFFIC_PART if traffic >= SMALL.bytes_s else 0.0
     return {
-        name: (1 - part) * held / count + part * bytes_s[name] / max(traffic, 1.0)
+        name: (1 - part) * held / max(count, 1) + part * loads[name] / max(traffic, 1.0)
         for name, held in partitions.items()
-        if held
     }
 
 
@@ -89,18 +112,26 @@ def plan(
     bound = LOGS_PER_PROCESS * len(nodes) if is_bounded else math.inf
     room = {log.mode: bound - shared[log.mode] for log in logs.values()}
     logs = {name: log for name, log in sorted(logs.items()) if log.node in nodes}
-    used = {name: log for name, log in logs.items() if log.vcids}
+    is_loaded = sum(log.load for log in logs.values()) >= SMALL.bytes_s
+    if not is_loaded:
+        logs = {name: replace(log, rates={}) for name, log in logs.items()}
+    used = {name: log for name, log in logs.items() if log.vcids or log.coordination_us}
     draft = _Draft(used, nodes, zones, most_splits, room)
     # Every change lowers the sum of the squared loads, so this ends [C414].
     while draft.improve():
         pass
     steps = [step for name, log in used.items() for step in _steps(name, log, draft.parts[name])]
     empty = {name: log.node for name, log in logs.items() if name not in used}
-    return steps + _spread_empty(empty, draft.counts(), zones)
+    # As soon as its groups count, such a log would leave a busy node again [C663].
+    has_groups = any(COORDINATION in logs[name].rates for name in empty)
+    return steps + _spread_empty(empty, draft.counts(), zones, draft.busy() if has_groups else ())
 
 
 def _spread_empty(
-    owners: Mapping[str, str], others: Mapping[str, int], zones: Mapping[str, str]
+    owners: Mapping[str, str],
+    others: Mapping[str, int],
+    zones: Mapping[str, str],
+    avoided: Collection[str],
 ) -> list[RebalanceStep]:
     """Even out the number of logs with the empty ones, which hold groups and get the next topics."""
     held = {node: [name for name in owners if owners[name] == node] for node in others}
@@ -112,7 +143,7 @@ def _spread_empty(
         (zones.get(source) != zones.get(target), count(target) - count(source), source, target)
         for source in held
         for target in held
-        if held[source] and count(source) > count(target) + 1
+        if held[source] and count(source) > count(target) + 1 and target not in avoided
     ]:
         _, _, source, target = min(pairs)
         held[target].append(held[source].pop())
@@ -131,7 +162,7 @@ class _Slot:
     Attributes:
         rank: its place in the order of the log's vcids.
         weight: what the plan evens out.
-        work: what alone justifies a new log: its traffic, or its partitions if all is idle.
+        work: what alone justifies a new log: its load, or its partitions if all is idle.
     """
 
     rank: int
@@ -149,6 +180,7 @@ class _Part:
         self.partitions = sum(slot.partitions for slot in self.slots)
         self.weight = sum(slot.weight for slot in self.slots)
         self.work = sum(slot.work for slot in self.slots)
+        self.coordinates = any(slot.number == COORDINATION for slot in self.slots)
 
     def portion(self, weight: float, least_work: float) -> _Part:
         """Pick slots with about this weight and at least this work, but never all of them.
@@ -156,10 +188,12 @@ class _Part:
         The heavy ones are picked first, so that the light ones can make up the difference. Similar
         ones are picked in turn, which spreads every topic, because a topic's vcids are adjacent.
         """
-        mean, share = self.weight / len(self.slots), weight / self.weight
+        free = [slot for slot in self.slots if slot.number != COORDINATION]
+        total = sum(slot.weight for slot in free)
+        mean, share = total / len(free), weight / total
         picked, rest = list[_Slot](), list[_Slot]()
         owed = 0.0
-        for slot in sorted(self.slots, key=lambda slot: -round(math.log2(slot.weight / mean))):
+        for slot in sorted(free, key=lambda slot: -round(math.log2(slot.weight / mean))):
             owed += share * slot.weight
             is_picked = _rounded(owed - slot.weight / 2) > 0
             (picked if is_picked else rest).append(slot)
@@ -213,6 +247,10 @@ class _Draft:
         """Return how many logs each node gets."""
         found = Counter(node for parts in self.parts.values() for node in parts)
         return {node: found[node] for node in self._loads}
+
+    def busy(self) -> list[str]:
+        """Return the nodes that get more than the average."""
+        return [node for node, load in self._loads.items() if _rounded(load) > 1]
 
     def _fill_an_idle_node(self) -> bool:
         """Beside one very busy log, even a node with several logs is below the average."""
@@ -308,11 +346,11 @@ def _weighed(logs: Mapping[str, LogLoad], nodes: int) -> Iterable[tuple[str, _Pa
     """Yield each log as one part. The weights of its slots add up as in ``weights``."""
     slots = {name: log.slots() for name, log in logs.items()}
     count = sum(len(log.vcids) for log in logs.values())
-    traffic = sum(bytes_s for found in slots.values() for _, bytes_s in found.values())
+    traffic = sum(load_of(*row[1:]) for found in slots.values() for row in found.values())
 
-    def weigh(rank: int, number: int, partitions: int, bytes_s: float) -> _Slot:
-        by_count = nodes * partitions / count
-        work = nodes * bytes_s / traffic if traffic >= SMALL.bytes_s else by_count
+    def weigh(rank: int, number: int, partitions: int, bytes_s: float, time_us: float) -> _Slot:
+        by_count = nodes * partitions / max(count, 1)
+        work = nodes * load_of(bytes_s, time_us) / traffic if traffic else by_count
         weight = (1 - TRAFFIC_PART) * by_count + TRAFFIC_PART * work
         return _Slot(rank, number, partitions, weight, work)
 
@@ -334,6 +372,7 @@ def _rounded(load: float) -> float:
 
 def _steps(name: str, log: LogLoad, parts: Mapping[str, _Part]) -> list[RebalanceStep]:
     keeper = log.node if log.node in parts else max(parts, key=lambda node: parts[node].partitions)
+    keeper = next((node for node in parts if parts[node].coordinates), keeper)
     return [
         RebalanceStep(
             pchannel=name,
@@ -343,23 +382,26 @@ def _steps(name: str, log: LogLoad, parts: Mapping[str, _Part]) -> list[Rebalanc
             slots=() if node == keeper else tuple(sorted(one.number for one in parts[node].slots)),
         )
         for node in sorted(parts)
-        if node != log.node
+        if not node == keeper == log.node
     ]
 
 
 def shares(
     logs: Mapping[str, LogLoad], nodes: Sequence[str], steps: Sequence[RebalanceStep]
 ) -> list[ProcessShare]:
-    """Return the partitions and the traffic of each process before and after the steps."""
+    """Return the partitions and the load of each process before and after the steps."""
     keepers = {step.pchannel: step.target for step in steps if not step.slots}
     takers = {(step.pchannel, slot): step.target for step in steps for slot in step.slots}
     before, after = Counter[str](), Counter[str]()
     before_bytes_s, after_bytes_s = defaultdict[str, float](float), defaultdict[str, float](float)
+    before_us, after_us = defaultdict[str, float](float), defaultdict[str, float](float)
     for name, log in logs.items():
-        for slot, (count, bytes_s) in log.slots().items():
+        for slot, (count, bytes_s, time_us) in log.slots().items():
             node = takers.get((name, slot)) or keepers.get(name, log.node)
             before[log.node] += count
             before_bytes_s[log.node] += bytes_s
+            before_us[log.node] += time_us
+            after_us[node] += time_us
             after[node] += count
             after_bytes_s[node] += bytes_s
     return [
@@ -369,28 +411,30 @@ def shares(
             after=after[node],
             before_bytes_s=round(before_bytes_s[node]),
             after_bytes_s=round(after_bytes_s[node]),
+            before_request_us=round(before_us[node]),
+            after_request_us=round(after_us[node]),
         )
         for node in sorted({*nodes, *(log.node for log in logs.values())})
     ]
 
 
 def evens_traffic(processes: Sequence[ProcessShare]) -> bool:
-    """Return whether a plan spreads the traffic clearly better, and not only idle partitions."""
-    before = sum(one.before_bytes_s**2 for one in processes)
-    return sum(one.after_bytes_s**2 for one in processes) < (1 - LEAST_PART) * before
+    """Return whether a plan spreads the load clearly better, and not only idle partitions."""
+    before = sum(load_of(one.before_bytes_s, one.before_request_us) ** 2 for one in processes)
+    return sum(load_after(one) ** 2 for one in processes) < (1 - LEAST_PART) * before
 
 
 def hot_slots(logs: Mapping[str, LogLoad], nodes: Sequence[str]) -> list[tuple[str, SlotRate]]:
     """Return the busiest slots that each exceed what one process should carry, with their logs."""
-    traffic = sum(total_bytes_s(log.rates) for log in logs.values())
+    traffic = sum(rate.load for log in logs.values() for rate in log.rates.values())
     least = max(SMALL.bytes_s, (1 + LEAST_PART) * traffic / max(1, len(nodes)))
     found = [
         (name, rate)
         for name, log in sorted(logs.items())
         for slot, rate in log.rates.items()
-        if slot != UNKNOWN and rate.bytes_s > least
+        if slot not in (UNKNOWN, COORDINATION) and rate.load > least
     ]
-    return sorted(found, key=lambda one: -one[1].bytes_s)[:MOST_HOT]
+    return sorted(found, key=lambda one: -one[1].load)[:MOST_HOT]
 
 
 def added_per_month(bill: Bill | None, steps: Sequence[RebalanceStep]) -> float | None:
@@ -401,15 +445,17 @@ def added_per_month(bill: Bill | None, steps: Sequence[RebalanceStep]) -> float 
     return min(added, max(0.0, bill.limit - bill.total)) if bill.limit else added
 
 
-def imbalance(bytes_s: Mapping[str, float]) -> str:
-    """Describe a busy process and an idle one, given the traffic of each, or return ""."""
-    ranked = sorted((rate, node) for node, rate in bytes_s.items())
+def imbalance(bytes_s: Mapping[str, float], request_us: Mapping[str, float] | None = None) -> str:
+    """Describe a busy process and an idle one, given the bytes and requests of each, or return ""."""
+    times_us = request_us or dict.fromkeys(bytes_s, 0.0)
+    ranked = sorted((load_of(rate, times_us[node]), node) for node, rate in bytes_s.items())
     if not ranked:
         return ""
     (least, idle), (most, busy) = ranked[0], ranked[-1]
     if most < BUSY_BYTES_S or least >= IDLE_PART * most:
         return ""
-    return (
-        f"{busy} receives and serves {most / 1e6:,.1f} MB/s, while {idle} has "
-        f"{least / 1e6:,.1f} MB/s. Rebalancing would spread the partitions."
-    )
+    much, little = (f"{bytes_s[node] / 1e6:,.1f} MB/s" for node in (busy, idle))
+    if round(times_us[busy] / 1e6, 2):
+        much += f" and spends about {times_us[busy] / 1e6:.0%} of a core on requests"
+        little += f" and {times_us[idle] / 1e6:.0%}"
+    return f"{busy} receives and serves {much}, while {idle} has {little}. Rebalancing would spread the load."

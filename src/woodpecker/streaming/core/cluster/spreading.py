@@ -13,7 +13,14 @@ from dataclasses import field, replace
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
-from woodpecker.streaming.core.cluster.rebalancing import IDLE_PART, LogLoad, plan, shares, weights
+from woodpecker.streaming.core.cluster.rebalancing import (
+    IDLE_PART,
+    LogLoad,
+    load_after,
+    plan,
+    shares,
+    weights,
+)
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.requests.splits import RebalanceStep
 
@@ -60,11 +67,11 @@ def with_members(watch: Watch, lives: Collection[tuple[str, str]], now_ms: float
 
 
 def with_load(
-    watch: Watch, partitions: Mapping[str, int], bytes_s: Mapping[str, float], now_ms: float
+    watch: Watch, partitions: Mapping[str, float], loads: Mapping[str, float], now_ms: float
 ) -> Watch:
-    """Note the partitions and the traffic of each fit process."""
-    found = _shares(partitions, bytes_s)
-    strained = _outliers(found, SPLIT_ABOVE) if sum(bytes_s.values()) >= SMALL.bytes_s else []
+    """Note the partitions and the load of each fit process."""
+    found = _shares(partitions, loads)
+    strained = _outliers(found, SPLIT_ABOVE) if sum(loads.values()) >= SMALL.bytes_s else []
     return replace(
         watch,
         uneven={node: watch.uneven.get(node, now_ms) for node in _outliers(found, MOVE_ABOVE)},
@@ -123,9 +130,8 @@ def steps_for(
     return steps, f"{node} had {before[node]:.0%} of the average load"
 
 
-def _shares(partitions: Mapping[str, int], bytes_s: Mapping[str, float]) -> dict[str, float]:
-    found = weights(partitions, bytes_s)
-    return {node: len(partitions) * found.get(node, 0.0) for node in partitions}
+def _shares(partitions: Mapping[str, float], loads: Mapping[str, float]) -> dict[str, float]:
+    return {node: len(partitions) * part for node, part in weights(partitions, loads).items()}
 
 
 def _shares_after(
@@ -133,7 +139,7 @@ def _shares_after(
 ) -> dict[str, float]:
     found = [one for one in shares(logs, nodes, steps) if one.node in nodes]
     return _shares(
-        {one.node: one.after for one in found}, {one.node: one.after_bytes_s for one in found}
+        {one.node: one.after for one in found}, {one.node: load_after(one) for one in found}
     )
 
 

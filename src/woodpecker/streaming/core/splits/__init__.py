@@ -7,7 +7,7 @@ created, and ``slots.py`` finds its *holder* from there.
 1. An operator asks for a plan, or ``streaming/core/cluster/spreading.py`` decides that one is due.
    ``streaming/coordinator/rebalancing.py`` makes it with ``streaming/core/cluster/rebalancing.py``,
    the only planner of moves and splits, and sends ``SplitLog`` to the leaders. The plan uses the
-   traffic of each slot, which the leaders count and send with their status
+   bytes and requests of each slot, which the leaders count and send with their status
    (``streaming/core/cluster/traffic.py``).
 2. ``streaming/node/splitting.py`` stores its attempt in the layout, and closes the log. Each child
    is an empty log that begins at the parent's next seq (``client/continuation.py``), with its part

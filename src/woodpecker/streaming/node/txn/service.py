@@ -66,7 +66,9 @@ class NodeTransactions:
 
     async def coordinator_of(self, transactional_id: str) -> TxnCoordinator:
         """Return the id's coordinator if it is on this node. Raises: Refused: MOVED, UNAVAILABLE."""
-        return self.led(self._leader_of(await self.peers.home_of(transactional_id)))
+        leader = self._leader_of(await self.peers.home_of(transactional_id))
+        leader.counts.lookups += 1
+        return self.led(leader)
 
     async def answer(self, request: TxnRequest) -> TxnVerified | TxnFound | Done:
         """Answer a member's request. Raises: Refused."""

@@ -16,7 +16,7 @@ from woodpecker.observability.refusals import Seldom
 from woodpecker.observability.series import binder_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
-from woodpecker.streaming.core.cluster.traffic import LogTraffic, report
+from woodpecker.streaming.core.cluster.traffic import LOOKUP_US, RECORD_US, LogTraffic, report
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.write.rates import Mode, RateState
@@ -36,6 +36,7 @@ class Traffic(Struct, gc=False):
     size_bytes: int = 0
     delivered: int = 0
     delivered_bytes: int = 0
+    batches: int = 0  # written or delivered; ``take_traffic`` leaves them out
 
 
 class Counts:
@@ -47,6 +48,8 @@ class Counts:
         newest: by vcid, the batch with the newest messages that this leader has written.
         last_second: what the partitions received and served between the last two calls of ``tell``.
         received_bytes: by vcid, what they received in that time.
+        lookups: how often requests have needed a group or a transactional id of this log.
+        records: how many records of offsets and transactions it has written. Both restart at ``tell``.
     """
 
     def __init__(self, observer: Observer, pchannel: str, runtime: Runtime) -> None:
@@ -60,6 +63,8 @@ class Counts:
         self._recent = defaultdict[int, Traffic](Traffic)  # not in the sums yet
         self._traffic = defaultdict[int, Traffic](Traffic)
         self._moved_bytes = defaultdict[int, int](int)  # received and served, by vcid
+        self._batches = defaultdict[int, int](int)
+        self.lookups = self.records = 0
         self._received_bytes = defaultdict[int, int](int)
         self.received_bytes: Mapping[int, int] = {}
         self.last_second = LogTraffic(pchannel=pchannel)
@@ -91,6 +96,7 @@ class Counts:
             traffic = self._recent[column.vcid]
             traffic.messages += messages
             traffic.size_bytes += size_bytes
+            traffic.batches += 1
 
     def repeat(self) -> None:
         """Count a duplicate batch."""
@@ -102,6 +108,7 @@ class Counts:
             traffic = self._recent[vcid]
             traffic.delivered += messages
             traffic.delivered_bytes += size_bytes
+            traffic.batches += 1
 
     def forget(self, vcid: int) -> None:
         """Drop what was counted for a channel that is deleted."""
@@ -121,6 +128,7 @@ class Counts:
             self._messages += recent.messages
             self._delivered += recent.delivered
             self._moved_bytes[vcid] += recent.size_bytes + recent.delivered_bytes
+            self._batches[vcid] += recent.batches
             self._received_bytes[vcid] += recent.size_bytes
             traffic = self._traffic[vcid]
             traffic.messages += recent.messages
@@ -164,9 +172,20 @@ class Counts:
         self._bytes = self._repeats = self._delivered = self._messages = 0
         self._others.clear()
         self.received_bytes, self._received_bytes = self._received_bytes, defaultdict(int)
-        if self._moved_bytes or self.last_second.vcids:
-            self.last_second = report(self._pchannel, self._moved_bytes)
-            self._moved_bytes.clear()
+        if self._moved_bytes or self.lookups or self.records or not self.last_second.is_idle:
+            self._report_load()
+
+    def _report_load(self) -> None:
+        time_us = LOOKUP_US * self.lookups + RECORD_US * self.records
+        self.last_second = report(self._pchannel, self._moved_bytes, self._batches, time_us)
+        self._moved_bytes.clear()
+        self._batches.clear()
+        self.lookups = self.records = 0
+        for kind, n in (("batches", sum(self.last_second.request_us)), ("coordination", time_us)):
+            if n:
+                self._observer.count(
+                    Counter.STREAM_REQUEST_COST, n, pchannel=self._pchannel, kind=kind
+                )
 
     def show(
         self, fold: Fold, ticks: Ticks, rate: RateState, *, now_us: int, unsaved_bytes: int,
