@@ -16,7 +16,7 @@ FAILED = "failed: "  # A note that begins like this makes the exit code 1.
 _PLAIN = {
     "pairs", "creates", "gets", "lists", "peak_rss_mb", "open_fds", "late", "missed", "tasks",
     "node_fds", "node_syncs", "errors", "slowed", "sick_members", "reopened_logs",
-    "coordinator_changes",
+    "coordinator_changes", "failed", "lost", "joined", "acked", "unacked", "compared", "times",
 }  # fmt: skip
 
 

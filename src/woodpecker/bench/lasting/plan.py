@@ -76,6 +76,11 @@ class LastingPlan:
                 f"--load {self.load.unit} floods one server with Kafka's requests: "
                 "leave out --rate, --quorum and --client"
             )
-        for checkout in self.checkouts:
-            if not (checkout / "src/woodpecker").is_dir():
-                raise InvalidRequest(f"--checkout {checkout}: name a folder with src/woodpecker")
+        check_checkouts(self.checkouts)
+
+
+def check_checkouts(checkouts: Sequence[Path]) -> None:
+    """Raises: InvalidRequest: one is not a source tree."""
+    for checkout in checkouts:
+        if not (checkout / "src/woodpecker").is_dir():
+            raise InvalidRequest(f"--checkout {checkout}: name a folder with src/woodpecker")

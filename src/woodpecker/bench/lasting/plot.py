@@ -17,6 +17,8 @@ STYLE = "text{font:12px sans-serif;fill:#555}.title{font-weight:bold;fill:#222}p
 # Each figure with its title, and the divisor that gives the title's unit.
 CHARTS = {
     "mb_s": ("Acknowledged, MB/s", 1),
+    "acked_s": ("Acknowledged, messages a second", 1),
+    "slowest_s": ("Read by the slowest group, messages a second", 1),
     "commits_s": ("Commits a second", 1),
     "transactions_s": ("Transactions a second", 1),
     "p99_ms": ("Latency (p99), seconds", 1000),

@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    aclosing,
+    asynccontextmanager,
+    suppress,
+)
 from dataclasses import asdict, replace
-from pathlib import Path
-from tempfile import gettempdir
 
-from woodpecker.bench import report
 from woodpecker.bench.append import Say
-from woodpecker.bench.free_space import within_free_space
 from woodpecker.bench.lasting import samples as judged
+from woodpecker.bench.lasting import table
 from woodpecker.bench.lasting.clients import Job, Progress
 from woodpecker.bench.lasting.plan import QUIET, LastingPlan
 from woodpecker.bench.lasting.samples import Sample
@@ -23,12 +26,11 @@ from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import FAILED, Report, Row
 from woodpecker.bench.target import Target
-from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.errors import Unavailable
 from woodpecker.host.machine import cpu_seconds_of, now
 
 LEAST_ROWS, MOST_ROWS, ROW_S = 6, 180, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
-UNITS = ("messages_s", "commits_s", "transactions_s")
 COLUMNS = (
     "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "unsettled",
     "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
@@ -40,56 +42,17 @@ async def run(target: Target, say: Say, *, plan: LastingPlan) -> list[Row]:
 
     If a server or a client fails, the rows until then are kept, and a last one has the error.
     """
-    if target.storage is not None:
-        raise InvalidRequest(
-            "bench lasting needs a directory or a bucket that holds its own metadata"
-        )
     servers = [(str(one), woodpecker(target, plan, one)) for one in plan.checkouts]
     servers = servers or [("Woodpecker", woodpecker(target, plan, None))]
     if plan.has_peer:
         servers.append(("Kafka", apache_kafka(target, plan)))
-    rows = list[Row]()
-
-    async def record(name: str, server: Server) -> None:
-        async with aclosing(_measure(server, plan)) as measured:
-            async for row in measured:
-                rows.append(replace(row, name=f"{name}, {row.name}"))
-                say("\n".join(_lines_after(rows[-2:-1], rows[-1])))
-
-    # Beside a bucket, Kafka and the members' journals use the temporary directory.
-    disk = target.directory or Path(gettempdir())
-    for name, started in servers:
-        say(f"starting {name}")
-        try:
-            async with started as server:
-                await within_free_space(disk, record(name, server))
-        except (WoodpeckerError, OSError) as error:
-            if not rows:
-                raise
-            rows.append(Row(name=f"{name}, stopped", figures={}, note=f"{FAILED}{error}"))
-            say(rows[-1].note)
-    return rows
+    runs = [(name, _start_and_measure(started, plan)) for name, started in servers]
+    return await table.record_in_turn(target, say, runs, COLUMNS)
 
 
 def lines(found: Report) -> list[str]:
-    """Return the report as text, with the figures over time as a table."""
-    # The servers choose their own event loop, and that of this process does not matter.
-    text = report.heading(replace(found, loop=""))
-    for number, row in enumerate(found.rows):
-        text += _lines_after(found.rows[:number], row)
-    return text
-
-
-def _lines_after(earlier: Sequence[Row], row: Row) -> list[str]:
-    if "second" not in row.figures:
-        return report.row_lines(row)
-    columns = [*COLUMNS, *(name for name in UNITS if name in row.figures)]
-    head = [] if earlier and "second" in earlier[-1].figures else ["", "  ".join(columns)]
-    return [*head, "  ".join(_cell(name, row.figures).rjust(len(name)) for name in columns)]
-
-
-def _cell(name: str, figures: Mapping[str, float]) -> str:
-    return f"{figures[name]:.{2 if name == 'cores' else 0}f}" if name in figures else "-"
+    """Return the report as text."""
+    return table.lines(found, COLUMNS)
 
 
 class _Client:
@@ -144,6 +107,14 @@ async def _client(job: Job) -> AsyncIterator[_Client]:
             yield client
         finally:
             client.listening.cancel()
+
+
+async def _start_and_measure(
+    started: AbstractAsyncContextManager[Server], plan: LastingPlan
+) -> AsyncGenerator[Row]:
+    async with started as server, aclosing(_measure(server, plan)) as rows:
+        async for row in rows:
+            yield row
 
 
 async def _measure(server: Server, plan: LastingPlan) -> AsyncGenerator[Row]:

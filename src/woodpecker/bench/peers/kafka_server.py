@@ -70,7 +70,16 @@ def retention_settings(partition_bytes: int) -> str:
 async def kafka_server(
     directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()
 ) -> AsyncIterator[tuple[str, int]]:
-    """Address and process id of the broker. Raises: NotHere.
+    """Address and process id of the broker. Raises: NotHere."""
+    argv, port = await kafka_command(directory, cache, settings=settings, jvm_flags=jvm_flags)
+    async with serving(argv, port, directory / "kafka.log") as process:
+        yield f"{HOST}:{port}", process.pid
+
+
+async def kafka_command(
+    directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()
+) -> tuple[list[str], int]:
+    """Prepare a broker's directory, and return its command and its port. Raises: NotHere.
 
     ``settings`` has further lines of its properties, which may use ``{port}`` and ``{controller}``.
     """
@@ -85,9 +94,7 @@ async def kafka_server(
     run = [java, HEAP, *jvm_flags, "-cp", f"{jars}/*"]
     setup = [*run, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(properties)]
     await _done(setup, FORMAT_TIMEOUT_S)
-    argv = [*run, "kafka.Kafka", str(properties)]
-    async with serving(argv, port, directory / "kafka.log") as process:
-        yield f"{HOST}:{port}", process.pid
+    return [*run, "kafka.Kafka", str(properties)], port
 
 
 async def kafka_jars(

@@ -131,8 +131,17 @@ LastingLoad = Annotated[
     typer.Option(
         metavar="NAME",
         help="keyed is 60 MB/s of 8 kB on 32 partitions, and bulk is 100 MB/s of 16 kB on 8. "
-        "commits and transactions repeat those Kafka requests as fast as possible.",
+        "commits and transactions repeat those Kafka requests as fast as possible. The fleets of "
+        "small clients are ordinary, crowd, overload, deployment, restart, failover, excess and "
+        "one-shot.",
     ),
+]
+LastingSeconds = Annotated[
+    float, typer.Option(min=1, help="The duration of the load. Each fleet has its own default.")
+]
+FleetSettings = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME=VALUE", help="Change the fleet, as in idle=500. Can be repeated."),
 ]
 ByteRate = Annotated[
     float | None,
@@ -526,7 +535,7 @@ def lasting(
     size: RecordSize = None,
     partitions: Annotated[int | None, typer.Option(min=1, help="The number of partitions.")] = None,
     client: Annotated[str, typer.Option(metavar="kafka|native", help="The clients.")] = "kafka",
-    seconds: Annotated[float, typer.Option(min=1, help="The duration of the load.")] = 180,
+    seconds: LastingSeconds = 180,
     keep: TopicLimit = None,
     read_seconds: ReadSeconds = 30,
     quorum: Annotated[
@@ -537,21 +546,26 @@ def lasting(
     up_flag: UpFlags = None,
     slice_bytes: SliceBytes = None,
     connections: Connections = None,
+    fleet: FleetSettings = None,
 ) -> None:
     """Measure whether a server keeps its speed under a load that lasts for minutes.
 
     A busy topic and a quiet one are written and followed, and then read from their start.
     The exit code is 1 if a client has errors, or if the rate drops or the archive's debt grows
     in the last third. The debt of a light load needs two minutes to level off.
+
+    With a fleet, the exit code is 1 if a message fails, is lost, duplicated or out of order, or if
+    the consumers do not recover from a kill or an excess.
     """
     from woodpecker.bench.lasting import run as bench
     from woodpecker.bench.lasting.plan import LOADS, LastingPlan
     from woodpecker.bench.report import has_failed
 
-    if (usual := LOADS.get(load)) is None:
-        raise InvalidRequest(f"--load {load!r}: choose one of {', '.join(LOADS)}")
     if run.nodes is not None:
         raise InvalidRequest("bench lasting takes --quorum instead of --nodes")
+    if (usual := LOADS.get(load)) is None or fleet:
+        _measure_fleet(run, list(LOADS))
+        return
     if size and load == "commits":
         raise InvalidRequest("--load commits sends no records: leave out --size")
     plan = LastingPlan(
@@ -576,6 +590,35 @@ def lasting(
         run, lambda target, _: bench.run(target, print_progress, plan=plan), bench.lines
     )
     if has_failed(found):
+        raise typer.Exit(1)
+
+
+def _measure_fleet(run: Run, other_loads: list[str]) -> None:
+    """Run ``bench lasting`` with a fleet, which takes only some of that command's flags."""
+    from woodpecker.bench.fleet import run as bench
+    from woodpecker.bench.fleet.plan import FLEETS, FleetPlan
+    from woodpecker.bench.report import has_failed
+
+    flags, source = run.ctx.params, run.ctx.get_parameter_source
+    given = {name for name in flags if getattr(source(name), "name", "") == "COMMANDLINE"}
+    if (load := flags["load"]) not in FLEETS:
+        names = [*FLEETS] if "fleet" in given else [*other_loads, *FLEETS]
+        flag = " with --fleet" if "fleet" in given else ""
+        raise InvalidRequest(f"--load {load!r}{flag}: choose one of {', '.join(names)}")
+    if "rate" in given:
+        raise InvalidRequest("a fleet's rate is in messages a second: give --fleet rate=N")
+    for name in sorted(given & {"client", "keep", "read_seconds", "slice_bytes", "connections"}):
+        raise InvalidRequest(f"--{name.replace('_', '-')} does not apply to a fleet: leave it out")
+    changes = [f"{name}={flags[name]}" for name in given & {"size", "partitions", "seconds"}]
+    plan = FleetPlan(
+        fleet=FLEETS[load].changed([*changes, *(flags["fleet"] or ())]),
+        is_quorum=flags["quorum"],
+        has_peer=flags["peer"],
+        checkouts=[Path(one) for one in flags["checkout"] or ()] or [None],
+        up_flags=flags["up_flag"] or (),
+    )
+    work = partial(bench.run, say=print_progress, plan=plan)
+    if has_failed(measure(run, lambda target, _: work(target), bench.lines)):
         raise typer.Exit(1)
 
 
