@@ -27,6 +27,16 @@ class Service:
     bucket: DelayedBucket
 
 
+@dataclass(frozen=True)
+class Member:
+    port: int  # for Kafka's clients
+    process: asyncio.subprocess.Process
+
+    @property
+    def address(self):
+        return f"{HOST}:{self.port}"
+
+
 @asynccontextmanager
 async def distant_service(store, version=ROOT, *, members=1, away_ms=0.0):
     """Run ``woodpecker up`` of some version, with the libraries of this one.
@@ -40,13 +50,18 @@ async def distant_service(store, version=ROOT, *, members=1, away_ms=0.0):
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="round-trips-")))
         url = store.replace("/?", f"/{directory.name}?")
         bucket = await stack.enter_async_context(delayed(url, Distance(put_ms=PUT_MS)))
-        argv = ["env", f"PYTHONPATH={_source_of(version)}", sys.executable, "-m", "woodpecker"]
-        argv += ["up", "--store", bucket.url, "--pchannels", str(members)]
+        argv = up_command(version, bucket.url, logs=members)
         starting = [
-            _start(stack, argv, directory / str(number), away_ms, is_alone=members == 1)
+            start_member(stack, argv, directory / str(number), away_ms, is_alone=members == 1)
             for number in range(members)
         ]
-        yield Service(",".join(await asyncio.gather(*starting)), bucket)
+        yield Service(",".join(one.address for one in await asyncio.gather(*starting)), bucket)
+
+
+def up_command(version, store, *, logs):
+    """Return the command that runs a checkout or a commit, without its addresses."""
+    argv = ["env", f"PYTHONPATH={_source_of(version)}", sys.executable, "-m", "woodpecker"]
+    return [*argv, "up", "--store", store, "--pchannels", str(logs)]
 
 
 def _source_of(version):
@@ -54,8 +69,8 @@ def _source_of(version):
     return source if source.is_dir() else released_env(version)["PYTHONPATH"]
 
 
-async def _start(stack, argv, directory, away_ms, *, is_alone):
-    """Start a member, and return the address for its clients once it is ready."""
+async def start_member(stack, argv, directory, away_ms=0.0, *, is_alone):
+    """Start a member, and return it once it is ready."""
     directory.mkdir()
     kafka = advertised = free_port()
     if away_ms:
@@ -68,9 +83,9 @@ async def _start(stack, argv, directory, away_ms, *, is_alone):
     if not is_alone:
         argv += ["--advertise", HOST, "--journal-port", str(free_port())]
         argv += ["--dir", str(directory / "journal")]
-    await stack.enter_async_context(serving(argv, http, directory / "up.log"))
+    process = await stack.enter_async_context(serving(argv, http, directory / "up.log"))
     await wait_until(lambda: _is_ready(http), "a member is not ready")
-    return f"{HOST}:{advertised}"
+    return Member(advertised, process)
 
 
 def _is_ready(port):
