@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import LedPartitions
@@ -43,31 +43,31 @@ class LedTransactions:
 
     async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
-        with _translated():
+        with _TRANSLATED:
             coordinator = await self._transactions.coordinator_of(who.transactional_id)
             return await coordinator.init_producer(who, timeout_ms)
 
     async def locate(self, topic: str, index: int) -> Participant:
         """Return a partition as a participant, as of at most a minute ago."""
         is_recent = self._node.catalog.age_ms < LOCATED_MS
-        with _translated():
+        with _TRANSLATED:
             found = await self._partitions.channel(topic, index, lambda _: is_recent)
         return Participant(found.pchannel, found.name, found.vcid)
 
     async def locate_group(self, group: str) -> Participant:
         """Return a consumer group as a participant."""
-        with _translated():
+        with _TRANSLATED:
             return Participant(await self._transactions.peers.home_of(group), group)
 
     async def add(self, who: Holder, participants: Sequence[Participant], guard: Guard) -> None:
         """Add participants to the open transaction, or open one."""
-        with _translated():
+        with _TRANSLATED:
             coordinator = await self._transactions.coordinator_of(who.transactional_id)
             await coordinator.add(who, participants, guard)
 
     async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
         """Commit or abort. Return when the markers are durable, or after two seconds."""
-        with _translated():
+        with _TRANSLATED:
             coordinator = await self._transactions.coordinator_of(who.transactional_id)
             await coordinator.end(who, guard, is_commit=is_commit)
 
@@ -94,7 +94,7 @@ class LedTransactions:
     ) -> None:
         """Commit offsets by vcid in the open transaction, if the group is coordinated here."""
         located, answer = await self.locate_group(group), None
-        with _translated():
+        with _TRANSLATED:
             leader = self._node.leader_of(located.pchannel)
             if leader.sequenced.needs_verification(group, who):
                 answer = await participant.verify(self._transactions.peers, who, {located: leader})
@@ -106,7 +106,7 @@ class LedTransactions:
     async def rows(self) -> Mapping[str, TransactionalId]:
         """Return the rows of all transactional ids that this member coordinates."""
         found: dict[str, TransactionalId] = {}
-        with _translated():
+        with _TRANSLATED:
             for coordinator in self._transactions.coordinators():
                 found |= await coordinator.rows()
         return found
@@ -117,7 +117,7 @@ class LedTransactions:
         rows: dict[TxnCoordinator, Mapping[str, TransactionalId]] = {}
         for name in ids:
             try:
-                with _translated():
+                with _TRANSLATED:
                     coordinator = await self._transactions.coordinator_of(name)
                     if coordinator not in rows:
                         rows[coordinator] = await coordinator.rows()
@@ -141,7 +141,7 @@ class LedTransactions:
         for leader, keys in by_leader.items():
             states = _producers_in(leader, keys)
             try:
-                with _translated():
+                with _TRANSLATED:
                     await prove(leader)
                 found |= {key: states[vcid] for vcid, key in keys.items()}
             except KafkaRefusal as error:
@@ -154,7 +154,7 @@ class LedTransactions:
         """Abort the whole transaction that a producer has open in a partition."""
         leader, vcid = await self._open(topic, index)
         txn = leader.sequenced.open_transaction(vcid, producer[0])
-        with _translated():
+        with _TRANSLATED:
             if txn is None or txn.epoch != producer[1]:
                 await prove(leader)
                 text = "that producer has no open transaction in this partition"
@@ -165,7 +165,7 @@ class LedTransactions:
 
     async def _open(self, topic: str, index: int) -> tuple[PchannelLeader, int]:
         vcid = (await self._partitions.open(topic, index)).vcid
-        with _translated():
+        with _TRANSLATED:
             return self._partitions.leader_of(topic, index), vcid
 
 
@@ -185,12 +185,19 @@ def _producers_in(leader: PchannelLeader, vcids: Iterable[int]) -> dict[int, lis
     return found
 
 
-@contextmanager
-def _translated() -> Iterator[None]:
-    """Give the errors of the node Kafka's codes."""
-    try:
-        yield
-    except refusals.Refused as error:
-        raise refused(error.refusal) from error
-    except WoodpeckerError as error:
-        raise refused_by(error) from error
+class _Translation:
+    """Gives the errors of the node Kafka's codes, at a fraction of a ``contextmanager``'s cost."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is None:
+            return
+        if isinstance(error, refusals.Refused):
+            raise refused(error.refusal) from error
+        if isinstance(error, WoodpeckerError):
+            raise refused_by(error) from error
+
+
+_TRANSLATED = _Translation()

@@ -96,6 +96,7 @@ __all__ = ["Fold", "Mismatch", "Place", "Result", "Session", "Txn", "Vchannel", 
 # A row of these tables can serve several channels, so both sides of a split may keep it.
 SHARED_TABLES = ("sessions", "archive_objects")
 
+_GroupRecord = kinds.Commit | kinds.Rebalance | kinds.Forget
 _ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord
 
 
@@ -247,7 +248,7 @@ class Fold:
     def _apply_other(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         if isinstance(body, _ConsumerRecord):
             self._apply_consumer(meta, body)
-        elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
+        elif isinstance(body, _GroupRecord):
             self._apply_group(body, meta.tick)
         elif isinstance(body, MemberRecord):
             self._note_use(body.group)
@@ -308,9 +309,9 @@ class Fold:
             self.promotions.pop(vcid, None)
             self.mirrors[vcid] = self.promoted_copies.pop(vcid, LastCopy())
 
-    def _apply_group(self, body: kinds.Commit | kinds.Rebalance | kinds.Forget, tick: int) -> None:
+    def _apply_group(self, body: _GroupRecord, tick: int) -> None:
         name = body.group
-        if not isinstance(body, kinds.MirroredCommit | kinds.Forget):
+        if not isinstance(body, (kinds.MirroredCommit, kinds.Forget)):
             self._note_use(name)
         has_moved = name in self.groups and not self.mirrored_groups.is_copy(name, self.groups)
         self.groups.apply(body, tick)

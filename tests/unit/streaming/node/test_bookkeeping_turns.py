@@ -54,7 +54,9 @@ def share_turns_across_blocks(monkeypatch):
 
 
 def join_the_oldest_turn(monkeypatch):
-    monkeypatch.setattr(Sequencer, "after_all", lambda self, one: self._turns[0].answers.append(one))
+    monkeypatch.setattr(
+        Sequencer, "after_all", lambda self, one: self._turns[0].answers.append(one)
+    )
 
 
 @pytest.mark.parametrize("mutant", [None, share_turns_across_blocks, join_the_oldest_turn])

@@ -8,6 +8,8 @@ records are written.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from msgspec import Struct
 
@@ -57,8 +59,19 @@ class AbortedTxn(Struct, frozen=True, array_like=True):
     marker_seq: int
 
 
-class OpenTxnTable(Table[Target, tuple[OpenTxn, ...]]):
+_OpenTxns = tuple[OpenTxn, ...]
+
+
+class OpenTxnTable(Table[Target, _OpenTxns]):
     """Holds the open transactions of each participant that has any, oldest first."""
+
+    # Hundreds of producers can have a transaction open in one partition. An entry of the index is
+    # valid only for the very row that it names. As a slot it is neither copied nor stored.
+    __slots__ = ("_index",)
+
+    def __init__(self, rows: Mapping[Any, _OpenTxns] | Iterable[Any] = ()) -> None:
+        super().__init__(rows)
+        self._index: dict[Target, tuple[_OpenTxns, dict[int, OpenTxn]]] = {}
 
     def vcid_of(self, key: Target) -> int:
         """Return the participant's vcid, or 0 for a group."""
@@ -66,28 +79,41 @@ class OpenTxnTable(Table[Target, tuple[OpenTxn, ...]]):
 
     def of(self, target: Target, producer: int) -> OpenTxn | None:
         """Return the producer's open transaction at a participant, or None."""
-        for txn in self.get(target, ()):
-            if txn.producer == producer:
-                return txn
-        return None
+        return self._by_producer(target).get(producer) if target in self else None
 
     def add_write(self, target: Target, meta: BatchMeta, write: TxnRecords | TxnOffsets) -> None:
         """Open the write's transaction, unless it is open."""
-        if self.of(target, write.producer) is None:
-            txn = OpenTxn(
+        txns = self._by_producer(target) if target in self else {}
+        if write.producer not in txns:
+            txns[write.producer] = OpenTxn(
                 write.transactional_id, write.producer, write.epoch, write.number,
                 meta.column.offset, meta.seq, meta.tick, meta.column.low,
             )  # fmt: skip
-            self[target] = (*self.get(target, ()), txn)
+            self._keep(target, txns)
 
     def close(self, target: Target, producer: int) -> OpenTxn | None:
         """Remove and return the producer's open transaction, if it has one."""
-        txn = self.of(target, producer)
-        if txn is not None:
-            self[target] = tuple(one for one in self[target] if one is not txn)
-            if not self[target]:
-                del self[target]
+        txns = self._by_producer(target) if target in self else {}
+        if (txn := txns.pop(producer, None)) is not None:
+            self._keep(target, txns)
         return txn
+
+    def _by_producer(self, target: Target) -> dict[int, OpenTxn]:
+        row, known = self[target], self._index.get(target)
+        if known is not None and known[0] is row:
+            return known[1]
+        return {txn.producer: txn for txn in row}
+
+    def _keep(self, target: Target, txns: dict[int, OpenTxn]) -> None:
+        if txns:
+            row = self[target] = tuple(txns.values())
+            self._index[target] = row, txns
+        else:
+            del self[target]
+            self._index.pop(target, None)
+        # The rows of deleted and ceded channels have left their entries behind.
+        if len(self._index) > len(self):
+            self._index.clear()
 
 
 class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
