@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import hashlib
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass
 from typing import Any
+
+from msgspec import Struct, structs
 
 import woodpecker as wp
 from woodpecker.codec.kafka_records import Record, pack, unpack
@@ -90,8 +93,15 @@ async def contents_of(ports: Ports) -> dict[str, Any]:
         del group["tick"]
         # Only a mirror fills this field, which the release that wrote the sample did not have.
         assert not group.pop("copied", ())
-        found[f"group {name}"] = group
+        found[f"group {name}"] = json.loads(json.dumps(group, default=_fields_of))
     return found
+
+
+def _fields_of(row: Struct) -> dict[str, Any]:
+    fields = structs.asdict(row)
+    # The release that wrote the sample stored no assignments.
+    assert fields.pop("assignment", None) is None
+    return fields
 
 
 async def _records(partition: LedPartition) -> dict[str, Any]:
