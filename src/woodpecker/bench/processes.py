@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import IO
@@ -74,8 +74,16 @@ async def child(*args: str, metadata: str | None = None) -> AsyncIterator[Proces
 
 
 @asynccontextmanager
-async def serving(argv: Sequence[str], port: int | None, log: Path) -> AsyncIterator[Process]:
+async def serving(
+    argv: Sequence[str],
+    port: int | None,
+    log: Path,
+    *,
+    on_spawn: Callable[[Process], None] = lambda _: None,
+) -> AsyncIterator[Process]:
     """Run a server, and yield it once it listens on ``port`` or, without one, has printed a line.
+
+    ``on_spawn`` gets the process before that.
 
     Raises: Unavailable: it does not start.
     """
@@ -90,6 +98,7 @@ async def serving(argv: Sequence[str], port: int | None, log: Path) -> AsyncIter
             start_new_session=True,
         )
     try:
+        on_spawn(process)
         try:
             has_started = await asyncio.wait_for(_started(process, port), START_TIMEOUT_S)
         except TimeoutError:

@@ -17,6 +17,7 @@ _PLAIN = {
     "pairs", "creates", "gets", "lists", "peak_rss_mb", "open_fds", "late", "missed", "tasks",
     "node_fds", "node_syncs", "errors", "slowed", "sick_members", "reopened_logs",
     "coordinator_changes", "failed", "lost", "joined", "acked", "unacked", "compared", "times",
+    "producers",
 }  # fmt: skip
 
 

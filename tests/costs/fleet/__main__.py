@@ -125,3 +125,5 @@ if __name__ == "__main__":
         sys.exit(main())
     except (WoodpeckerError, pytest.skip.Exception) as error:
         sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)

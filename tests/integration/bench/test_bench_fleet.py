@@ -43,6 +43,7 @@ def test_the_installed_package_plays_a_deployment_with_tls_and_compares_its_mess
     assert [one["second"] for one in intervals] == [1, 2]
     assert {"slowest_s", "light_p99_ms", "pause_ms", "cores", "memory_mb"} <= whole.keys()
     assert (whole["failed"], whole["unacked"], whole["lost"]) == (0, 0, 0)
+    assert whole["producers"] > 4
 
 
 @pytest.mark.slow
@@ -61,7 +62,8 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
     flags = f"{case} {SMALL} --kill-at 10 --life 12 --seconds 40"
     intervals, whole = run_with_real_clients(flags, tmp_path)
     assert (whole["failed"], whole["unacked"]) == (0, 0)
-    assert any(one["slowest_s"] for one in intervals)
+    assert any(one["acked_s"] for one in intervals if one["second"] <= 10)
+    assert whole["producers"] > 6
 
 
 @pytest.mark.slow
@@ -78,3 +80,4 @@ def test_every_message_is_right_after_producers_have_come_and_gone(case, tmp_pat
     name, _, flags = case.partition(" ")
     _, whole = run_with_real_clients(f"{name} {SMALL} --seconds 10 {flags}", tmp_path)
     assert (whole["failed"], whole["unacked"]) == (0, 0)
+    assert whole["producers"] > 6

@@ -28,7 +28,7 @@ from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.machine import cpu_seconds_of, now, open_files_limit, raise_open_files_limit
 from woodpecker.runtime.tasks import cancel_and_wait
 
-FLUSH_S, ANSWER_TIMEOUT_S = 30.0, 120.0
+JOIN_S, FLUSH_S, ANSWER_TIMEOUT_S, AGAIN_S = 60.0, 30.0, 120.0, 0.1
 GUEST_CLIENTS = 20  # the most producers, and the most idle consumers
 EXCESS_BUFFER = 1000
 TIMED_PER_S = 2000
@@ -196,7 +196,7 @@ class _Watch:
         self, servers: Servers, programs: list[_Program], probes: Probes, plan: FleetPlan
     ) -> None:
         self._servers, self._programs, self._probes = servers, programs, probes
-        self._fleet = plan.fleet
+        self._fleet, self._has_guest = plan.fleet, bool(plan.guest)
         self._steady = programs[:-1] if plan.fleet.excess_rate else programs
         self._samples: list[Sample] = []
         self._begun = now()
@@ -205,8 +205,7 @@ class _Watch:
         fleet, samples = self._fleet, self._samples
         tasks = [asyncio.create_task(self._probes.run())]
         try:
-            await self._sample(0)
-            await asyncio.sleep(fleet.warm_up_s)
+            await self._warm_up()
             samples.append(await self._sample(0))
             self._begun = now()
             for program in self._steady:
@@ -237,6 +236,7 @@ class _Watch:
         whole["failed"] = sum(one.failed for one in progresses)
         whole["lost"] = samples[-1].counts["lost"]
         whole["memory_mb"] = max(one.counts["peak_mb"] for one in samples)
+        whole["producers"] = sum(len(one.acked) for one in self._programs)
         whole["acked"] = sum(one.progress.acked for one in self._programs)
         whole["unacked"] = sum(d.count(b"0") for one in self._steady for d in one.acked.values())
         if not whole["acked"]:
@@ -256,6 +256,15 @@ class _Watch:
             ),
             Row(name="last third", figures=last),
         ]
+
+    async def _warm_up(self) -> None:
+        """Let the consumers start. A guest's JVM on a busy machine may need longer than planned."""
+        await self._sample(0)
+        await asyncio.sleep(self._fleet.warm_up_s)
+        guest, until = self._programs[0], now() + JOIN_S
+        while self._has_guest and guest.progress.joined < self._fleet.members and now() < until:
+            await asyncio.sleep(AGAIN_S)
+            await guest.update()
 
     async def _until(self, second: float) -> None:
         await asyncio.sleep(self._begun + second - now())

@@ -61,11 +61,15 @@ class Servers:
     async def start(self, argv: Sequence[str], port: int) -> None:
         """Start a server, and wait until it listens. Raises: Unavailable."""
         log = self.folder / f"server-{len(self._logs)}.log"
-        process = await self._stack.enter_async_context(serving(argv, port, log))
+        self._last = argv, port
+
+        def note(process: Process) -> None:
+            self.processes.append(process)
+            self._logs[process] = log
+
+        process = await self._stack.enter_async_context(serving(argv, port, log, on_spawn=note))
         # Its store is thrown away, so an orderly end would only take time.
         self._stack.callback(_kill, process)
-        self.processes.append(process)
-        self._logs[process], self._last = log, (argv, port)
 
     async def kill_and_restart(self) -> None:
         """Kill the last server, and start it again at once. Raises: Unavailable."""
