@@ -10,7 +10,6 @@ from functools import partial
 from math import inf
 from pathlib import Path
 
-import msgspec
 from confluent_kafka import Consumer, Producer
 
 from woodpecker.bench.fleet.plan import BUSY, EMPTY, IDLE_GROUP_SIZE, STAMP, Job, Progress, body_of
@@ -147,6 +146,5 @@ def fail(failure):
 
 if __name__ == "__main__":
     threading.excepthook = fail
-    given = dict(one.removeprefix("--").split("=", 1) for one in sys.argv[1:])
-    Clients(msgspec.convert(given, Job, strict=False)).obey()
+    Clients(Job.of(sys.argv[1:])).obey()
     os._exit(0)

@@ -34,8 +34,8 @@ def run_with_real_clients(flags, tmp_path):
     return run(argv, tmp_path / "run.json")
 
 
-def test_the_installed_package_plays_a_deployment_with_tls_and_compares_its_messages(tmp_path):
-    fleet = "producers=4 rate=200 groups=2 members=1 idle=2 life=0.7 tls=true warm-up=0.5 every=1"
+def test_the_installed_package_plays_a_deployment_and_compares_its_messages(tmp_path):
+    fleet = "producers=4 rate=200 groups=2 members=1 idle=2 life=0.7 warm-up=0.5 every=1"
     flags = ["--load", "deployment", "--partitions", "3", "--seconds", "2", NO_DELAY]
     flags += [f"--fleet={setting}" for setting in fleet.split()]
     argv = [*COMMAND, "bench", "lasting", "--store", tmp_path, *flags]

@@ -18,8 +18,6 @@ from importlib import import_module
 from math import inf
 from pathlib import Path
 
-import msgspec
-
 from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.consumer import GroupMember
 from woodpecker.bench.fleet.plan import BUSY, EMPTY, IDLE_GROUP_SIZE, STAMP, Job, Progress
@@ -134,7 +132,6 @@ class _Clients:
 
 def main(arguments: list[str]) -> None:
     """Play the clients of the job that these arguments describe."""
-    given = dict(one.removeprefix("--").split("=", 1) for one in arguments)
     # By default, asyncio keeps 256 KiB for each connection with TLS.
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
     # With thousands of requests in flight, frequent collections would make this the bottleneck.
@@ -144,7 +141,7 @@ def main(arguments: list[str]) -> None:
     with suppress(ImportError):
         new_loop = import_module("uvloop").new_event_loop
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(_Clients(msgspec.convert(given, Job, strict=False)).obey())
+        runner.run(_Clients(Job.of(arguments)).obey())
 
 
 if __name__ == "__main__":

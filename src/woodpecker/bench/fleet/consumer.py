@@ -136,22 +136,7 @@ class GroupMember:
         name = self._client.topic.encode()
         # A subscription and an assignment both begin with their version and a list of one topic.
         topic = struct.pack(">hih", 0, 1, len(name)) + name
-        code: int = Error.MEMBER_ID_REQUIRED
-        while code == Error.MEMBER_ID_REQUIRED:
-            join = groups.JoinGroupRequest(
-                group_id=self._group,
-                session_timeout_ms=int(SESSION_S * 1000),
-                rebalance_timeout_ms=int(REBALANCE_S * 1000),
-                member_id=self._member,
-                protocol_type="consumer",
-                protocols=[groups.Protocol(name="roundrobin", metadata=topic + _NO_USER_DATA)],
-            )
-            joined = await coordinator.ask(join, REBALANCE_S + 5)
-            code = joined.error_code
-            self._member = (
-                "" if code == Error.UNKNOWN_MEMBER_ID else joined.member_id or self._member
-            )
-        check(code)
+        joined = await self._ask_to_join(coordinator, topic + _NO_USER_DATA)
         self._generation, assignments = joined.generation_id, []
         partitions = range(len(await self._client.leaders()) if joined.members else 0)
         for number, member in enumerate(sorted(one.member_id for one in joined.members)):
@@ -168,6 +153,25 @@ class GroupMember:
         check(synced.error_code)
         own = [one for (one,) in struct.iter_unpack(">i", synced.assignment[len(topic) + 4 : -4])]
         await self._start_following(coordinator, own)
+
+    async def _ask_to_join(
+        self, coordinator: Connection, subscription: bytes
+    ) -> groups.JoinGroupResponse:
+        while True:
+            request = groups.JoinGroupRequest(
+                group_id=self._group,
+                session_timeout_ms=int(SESSION_S * 1000),
+                rebalance_timeout_ms=int(REBALANCE_S * 1000),
+                member_id=self._member,
+                protocol_type="consumer",
+                protocols=[groups.Protocol(name="roundrobin", metadata=subscription)],
+            )
+            joined: groups.JoinGroupResponse = await coordinator.ask(request, REBALANCE_S + 5)
+            is_unknown = joined.error_code == Error.UNKNOWN_MEMBER_ID
+            self._member = "" if is_unknown else joined.member_id or self._member
+            if joined.error_code != Error.MEMBER_ID_REQUIRED:
+                check(joined.error_code)
+                return joined
 
     async def _start_following(self, coordinator: Connection, partitions: list[int]) -> None:
         topics = [groups.OffsetFetchTopic(name=self._client.topic, partition_indexes=partitions)]

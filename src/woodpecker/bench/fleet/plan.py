@@ -5,13 +5,11 @@ from __future__ import annotations
 import re
 import struct
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from math import inf
 from pathlib import Path
 from typing import Any
-
-import msgspec
 
 from woodpecker.bench.lasting.plan import check_checkouts
 from woodpecker.errors import InvalidRequest
@@ -74,12 +72,7 @@ class Fleet:
             name, _, text = setting.partition("=")
             if name not in SETTINGS:
                 raise InvalidRequest(f"a fleet has no {name!r}: choose from {', '.join(SETTINGS)}")
-            kind = _KINDS[SETTINGS[name]]
-            try:
-                changes[SETTINGS[name]] = msgspec.convert(text, kind, strict=False)
-            except msgspec.ValidationError:
-                wanted = {bool: "true or false", int: "a whole number", float: "a number"}[kind]
-                raise InvalidRequest(f"{setting}: give {wanted} after the =") from None
+            changes[SETTINGS[name]] = _parsed(Fleet, SETTINGS[name], text)
         return replace(self, **changes)
 
     def __post_init__(self) -> None:
@@ -99,7 +92,6 @@ class Fleet:
 
 # The attributes by the names that users give.
 SETTINGS = {re.sub("_(s|bytes)$", "", f.name).replace("_", "-"): f.name for f in fields(Fleet)}
-_KINDS = {f.name: {"int": int, "float": float, "bool": bool}[str(f.type)] for f in fields(Fleet)}
 _BOUNDS: dict[str, tuple[float, float]] = {
     **dict.fromkeys(("producers", "rate", "partitions", "groups", "members"), (1, inf)),
     "excess-producers": (1, inf),
@@ -199,6 +191,12 @@ class Job(Site):
     idle: int = 0
     stride: int = 1
 
+    @classmethod
+    def of(cls, arguments: Iterable[str]) -> Job:
+        """Return the job that a program's arguments describe."""
+        given = (one.removeprefix("--").split("=", 1) for one in arguments)
+        return cls(**{name: _parsed(cls, name, text) for name, text in given})
+
 
 @dataclass(kw_only=True)
 class Progress:
@@ -225,3 +223,19 @@ def body_of(text: bytes, producer: int, sequence: int, size_bytes: int) -> bytes
     """Return what follows the stamp in a message's value."""
     start = (producer + sequence) % TEXT_STARTS
     return text[start : start + size_bytes - STAMP.size]
+
+
+_PARSERS: dict[str, tuple[Callable[[str], object], str]] = {
+    "str": (str, "text"),
+    "int": (int, "a whole number"),
+    "float": (float, "a number"),
+    "bool": (lambda text: bool(("false", "true").index(text.lower())), "true or false"),
+}
+
+
+def _parsed(owner: type[Fleet | Job], name: str, text: str) -> Any:  # noqa: ANN401  the field's type
+    parse, wanted = _PARSERS[next(str(one.type) for one in fields(owner) if one.name == name)]
+    try:
+        return parse(text)
+    except ValueError:
+        raise InvalidRequest(f"{text!r} is no value for {name}: give {wanted}") from None

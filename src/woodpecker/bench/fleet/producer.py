@@ -118,7 +118,7 @@ class Producer:
         self._client.close()
 
     async def _connect(self, *, is_retry: bool) -> None:
-        while True:
+        while not self._leaders:
             if is_retry:
                 await self._backoff.wait()
             try:
@@ -129,10 +129,9 @@ class Producer:
                     check(given.error_code)
                     self._identity = given.producer_id, given.producer_epoch
                 found = {one: await self._client.connection("produce", one) for one in set(leaders)}
-                break
+                self._leaders = [found[leader] for leader in leaders]
             except Unavailable:
                 is_retry = True
-        self._leaders = [found[leader] for leader in leaders]
         self._sendable = {one for one in self._queues.values() if one.batches or one.messages}
         for queue in self._sendable:
             queue.sent = 0

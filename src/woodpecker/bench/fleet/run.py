@@ -231,7 +231,7 @@ class _Watch:
     def summaries(self) -> list[Row]:
         """Return the rows of the whole run and of its last third, once the programs have stopped."""
         samples, reasons = self._samples, []
-        progresses = [one.progress for one in (*self._programs, self._probes)]
+        progresses = [*(one.progress for one in self._programs), self._probes.progress]
         whole = figures.summary_figures(samples)
         whole["failed"] = sum(one.failed for one in progresses)
         whole["lost"] = samples[-1].counts["lost"]
