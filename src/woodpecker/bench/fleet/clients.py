@@ -72,13 +72,12 @@ class _Clients:
         for (number, group), _ in itertools.product(enumerate(self._groups), range(job.members)):
             take = partial(self._take, number)
             tasks.create_task(GroupMember(Client(job, BUSY), group, take, progress).run())
-        begun = now()
         for number in range(job.idle):
             group = f"idle-{job.first}-{number // IDLE_GROUP_SIZE}"
             tasks.create_task(
                 GroupMember(Client(job, EMPTY), group, lambda *_: None, progress).run()
             )
-            await asyncio.sleep(begun + number * IDLE_APART_S - now())
+            await asyncio.sleep(IDLE_APART_S)
 
     def _take(
         self, group: int, _: int, records: bytes, batches: list[tuple[int, int, int, int]]

@@ -30,6 +30,8 @@ Address = tuple[str, int]
 # These are the defaults of Kafka's Java client.
 CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S = 10.0, 30.0
 FIRST_BACKOFF_S, LONGEST_BACKOFF_S = 0.1, 1.0
+# With thousands of handshakes at once, this process itself would make all of them time out.
+_HANDSHAKES = asyncio.Semaphore(256)
 _BY_REQUEST = {api.request: api for api in APIS.values()}
 
 
@@ -146,7 +148,7 @@ async def connect(site: Site, address: Address) -> Connection:
     """Open a connection, ask for the versions and log in. Raises: Unavailable."""
     connection, tls = Connection(), _tls(site.ca) if site.ca else None
     try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+        async with _HANDSHAKES, asyncio.timeout(CONNECT_TIMEOUT_S):
             await asyncio.get_running_loop().create_connection(
                 lambda: connection, *address, ssl=tls
             )
