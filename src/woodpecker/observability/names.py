@@ -216,6 +216,18 @@ class Gauge(Name):
         ("pchannel",),
         "age of the oldest Kafka transaction that is open in a partition or a group",
     )
+    KAFKA_SESSIONS = (
+        "kafka_producer_sessions",
+        "sessions",
+        ("pchannel",),
+        "pairs of idempotent Kafka producer and partition that a log remembers",
+    )
+    KAFKA_SESSIONS_LIMIT = (
+        "kafka_producer_sessions_limit",
+        "sessions",
+        ("pchannel",),
+        "how many such pairs the log has room for",
+    )
     STREAM_TXN_IGNORED = (
         "stream_txn_ignored_verdicts",
         "verdicts",

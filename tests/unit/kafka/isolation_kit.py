@@ -22,7 +22,7 @@ class Transactions:
         fold, data = self.leader.sequencer.fold, batch(*values, time_ms=time_ms)
         txn, session = (
             fold.open_txns.of(self.vcid, producer),
-            fold.kafka_sessions.get((self.vcid, producer)),
+            fold.kafka_sessions.of(self.vcid, producer),
         )
         body = TxnRecords(
             count=len(values), size_bytes=len(data), newest_ms=time_ms, producer=producer, epoch=0,

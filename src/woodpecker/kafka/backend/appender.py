@@ -121,7 +121,7 @@ class BatchAppender:
     # --- steps that never await ---
 
     def _write_turn(self, batches: list[Sent], totals: list[int], now: ClockReading) -> int:
-        """Write batches up to the first that is not to be written, and return how many are dealt with.
+        """Write batches up to the first whose answer needs more, and return how many are dealt with.
 
         The result is 0 only if the first one has to wait for space.
         """
@@ -129,7 +129,9 @@ class BatchAppender:
         tick = sequencer.tick_at(now)
         validate, over_quota = self._sequenced.records_validator(), _QuotaRefusals(self._quotas)
         written: list[Sent] = []
-        answer = partial(self._answer, written, totals, now.monotonic_us)
+        waiting: list[Sent] = []  # for a session; they are refused without ending the turn
+        answer = partial(self._answer, written, waiting, totals, now.monotonic_us)
+        room = self._leader.session_room
         judged: Records | Again | Refuse | Exception
         try:
             with sequencer.kafka_turn(len(batches), totals[-1], now, answer) as write:
@@ -139,10 +141,15 @@ class BatchAppender:
                         sent.vcid, records, tick=tick,
                         over_quota=over_quota[sent.accounts] if sent.accounts else None,
                         held_back=held.get((sent.vcid, records.producer)) if held else None,
-                        ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
+                        ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us, session_room=room,
                     )  # fmt: skip
                     if judged is not records:
-                        break
+                        if not isinstance(judged, Refuse) or judged.rests_on:
+                            break
+                        self._make_wait(sent, judged.refusal)
+                        waiting.append(sent)
+                        judged = records
+                        continue
                     if sent.batch.transactional_id is not None:
                         judged = self._in_transaction(sent, sent.batch.transactional_id, now)
                         if isinstance(judged, Refuse):
@@ -154,16 +161,24 @@ class BatchAppender:
                         held.pop((sent.vcid, records.producer), None)
         except Exception as error:  # noqa: BLE001  even a bug affects only the batch that meets it
             judged = error
+        self._end_turn(written, waiting, has_quotas=bool(over_quota))
+        count = len(written) + len(waiting)
+        if isinstance(judged, Records):
+            return count
+        return count + self._answer_unwritten(batches[count], judged, now)
+
+    def _end_turn(self, written: list[Sent], waiting: list[Sent], *, has_quotas: bool) -> None:
         if self._opening:
             hurry_if_spanning(self._leader, self._opening)
             self._opening.clear()
         if written:
             self._full_since_ms = None
-            if over_quota:
+            if has_quotas:
                 self._charge(written)
-        if isinstance(judged, Records):
-            return len(written)
-        return len(written) + self._answer_unwritten(batches[len(written)], judged, now)
+        if waiting:
+            # Otherwise a replaced leader would refuse these producers forever.
+            self._leader.check_ownership_if_stale()
+            _finish(waiting)
 
     def _charge(self, written: list[Sent]) -> None:
         sizes = defaultdict[Accounts, int](int)
@@ -214,17 +229,26 @@ class BatchAppender:
             _finish([sent])
         return True
 
+    def _make_wait(self, sent: Sent, refusal: Refusal) -> None:
+        """Refuse a batch that cannot start a session yet [C694]. The caller finishes it."""
+        self._leader.counts.refused(refusal)
+        self._hold_back(sent, refusal)
+        sent.error = refused(refusal)
+
     def _may_wait_for_space(self, now_ms: float) -> bool:
         if self._full_since_ms is None:
             self._full_since_ms = now_ms
         return now_ms < self._full_since_ms + FULL_WAIT_MS
 
     def _answer(
-        self, batches: list[Sent], totals: list[int], sent_us: int, refusal: Refusal | None
-    ) -> None:
-        """Answer the written batches of a turn, which are its first ones."""
+        self, batches: list[Sent], waiting: list[Sent], totals: list[int], sent_us: int,
+        refusal: Refusal | None,
+    ) -> None:  # fmt: skip
+        """Answer the written batches of a turn. Together with ``waiting``, they are its first ones."""
         if refusal is None:
-            size_bytes = totals[len(batches) - 1]
+            size_bytes = totals[len(batches) + len(waiting) - 1]
+            for sent in waiting:
+                size_bytes -= sent.records.size_bytes
             self._count_ack(len(batches), size_bytes, (self._sequencer.settled_us - sent_us) / 1000)
             _finish(batches)
         else:

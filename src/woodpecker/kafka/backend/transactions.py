@@ -129,7 +129,7 @@ class LedTransactions:
     async def producers(
         self, partitions: Sequence[tuple[str, int]]
     ) -> Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal]:
-        """Return the producers of each partition, with one pass over the sessions of each log."""
+        """Return the producers of each partition, with one proof of ownership for each log."""
         found: dict[tuple[str, int], Sequence[ProducerState] | KafkaRefusal] = {}
         by_leader: dict[PchannelLeader, dict[int, tuple[str, int]]] = {}
         for key in partitions:
@@ -139,7 +139,7 @@ class LedTransactions:
             except KafkaRefusal as error:
                 found[key] = error
         for leader, keys in by_leader.items():
-            states = _producers_in(leader, keys)
+            states = await _producers_in(leader, keys)
             try:
                 with _TRANSLATED:
                     await prove(leader)
@@ -169,10 +169,12 @@ class LedTransactions:
             return self._partitions.leader_of(topic, index), vcid
 
 
-def _producers_in(leader: PchannelLeader, vcids: Iterable[int]) -> dict[int, list[ProducerState]]:
+async def _producers_in(
+    leader: PchannelLeader, vcids: Iterable[int]
+) -> dict[int, list[ProducerState]]:
     found: dict[int, list[ProducerState]] = {vcid: [] for vcid in vcids}
-    for vcid, sessions in leader.sequenced.producers(found).items():
-        for producer, session in sessions.items():
+    for vcid, states in found.items():
+        for producer, session in leader.sequenced.producers(vcid).items():
             txn = leader.sequenced.open_transaction(vcid, producer)
             state = ProducerState(
                 producer=producer,
@@ -181,7 +183,9 @@ def _producers_in(leader: PchannelLeader, vcids: Iterable[int]) -> dict[int, lis
                 last_ms=session.last_tick // 1000,
                 open_offset=-1 if txn is None else txn.offset,
             )
-            found[vcid].append(state)
+            states.append(state)
+        if states:
+            await leader.runtime.sleep_ms(0)
     return found
 
 

@@ -103,7 +103,6 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "open": msgspec.msgpack.Decoder(tuple[int, rows.Txn]).decode,
     "broadcasts": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.RecordPosition]).decode,
     "offsets": msgspec.msgpack.Decoder(tuple[int, rows.Offsets]).decode,
-    "kafka_sessions": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.KafkaSession]).decode,
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,
     "kept": msgspec.msgpack.Decoder(tuple[int, Marks]).decode,
     "policies": msgspec.msgpack.Decoder(tuple[int, Policy]).decode,
@@ -210,6 +209,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
                 table[key] = from_wire(row)
                 if number % ROWS_A_STEP == 0:
                     yield
+        yield from _decoding_sessions(wire.kafka_sessions, fold)
+        wire.kafka_sessions = []
         yield from _decoding_objects(wire.archive_objects, fold)
         # The slices can now reuse the memory of these rows.
         wire.archive_objects = []
@@ -262,6 +263,14 @@ def _encoding_objects(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
     return in_chunks(objects, lambda some: add(_elements(rows.objects_to_wire(some))))
 
 
+def _encoding_sessions(fold: Fold, add: Callable[[bytes], None]) -> Steps[None]:
+    return in_chunks(fold.kafka_sessions.values(), lambda some: add(b"".join(some)))
+
+
+def _decoding_sessions(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
+    return in_chunks(stored, lambda some: fold.kafka_sessions.load(map(bytes, some)))
+
+
 def _decoding_archives(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
     work = 0
     for raw in stored:
@@ -294,8 +303,12 @@ def _decoding_objects(stored: list[msgspec.Raw], fold: Fold) -> Steps[None]:
     return in_chunks(stored, put)
 
 
-# These tables grow with the stored data, so their steps are measured in slices and objects.
-_LARGE_TABLES = {"archives": _encoding_archives, "archive_objects": _encoding_objects}
+# These tables grow with the stored data or with the producers, and are encoded many rows at a time.
+_LARGE_TABLES = {
+    "archives": _encoding_archives,
+    "archive_objects": _encoding_objects,
+    "kafka_sessions": _encoding_sessions,
+}
 
 
 def _elements(values: Sequence[Any]) -> bytes:

@@ -210,7 +210,7 @@ class Fold:
 
         A replay leaves this out, so that a log opens whichever release has admitted its batches.
         """
-        if not follows(self.kafka_sessions.get((meta.column.vcid, records.producer)), records):
+        if not follows(self.kafka_sessions.of(meta.column.vcid, records.producer), records):
             raise _mismatch_at(
                 meta,
                 f"sequence {records.sequence} under epoch {records.epoch} does not continue the "
@@ -425,6 +425,8 @@ class Fold:
 
         Unlike ``drop_channel``, this aborts no transaction and counts no slice as dead.
         """
+        # This table can be large. Afterwards its ``retain`` finds nothing left to do.
+        yield from self.kafka_sessions.retaining(keeps)
         for name in _TABLES:
             if name not in SHARED_TABLES:
                 getattr(self, name).retain(keeps)

@@ -48,9 +48,10 @@ class Purpose(StrEnum):
     TIDYING = "tidying"  # merging, moving and compacting slices
     TRANSFERS = "transfers"
     READ_AHEAD = "read_ahead"
+    SESSIONS = "sessions"  # of Kafka's producers
 
 
-# With all parts full, the budget is exceeded by half, for which ``server/memory.py`` leaves room.
+# With all parts full, the budget is exceeded by two thirds. ``server/memory.py`` leaves that room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
     Purpose.SLOW_REQUESTS: 1 / 32,
@@ -60,6 +61,7 @@ SHARES = {
     Purpose.TIDYING: 1 / 4,
     Purpose.TRANSFERS: 1 / 4,
     Purpose.READ_AHEAD: 1 / 8,
+    Purpose.SESSIONS: 1 / 4,
 }
 # Without any cache, every reader would fetch the same bytes from the store.
 LEAST_CACHE_SHARE = 1 / 16

@@ -44,7 +44,7 @@ class Offsets(Struct, frozen=True, kw_only=True):
     start: int = 0
 
 
-class Written(Struct, frozen=True, kw_only=True):
+class Written(Struct, frozen=True, kw_only=True, array_like=True, gc=False):
     """A batch that a session wrote: its first sequence number, record count and first offset."""
 
     sequence: int
@@ -57,8 +57,11 @@ class Written(Struct, frozen=True, kw_only=True):
         return (self.sequence + self.count) % SEQUENCES
 
 
-class KafkaSession(Struct, frozen=True, kw_only=True):
-    """The state of an idempotent Kafka producer in one channel. It may start at any sequence."""
+class KafkaSession(Struct, frozen=True, kw_only=True, array_like=True, gc=False):
+    """The state of an idempotent Kafka producer in one channel. It may start at any sequence.
+
+    Checkpoints store its fields and those of ``Written`` in this order.
+    """
 
     epoch: int
     last_tick: int

@@ -37,6 +37,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord, splits_of
 from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.write.session_room import SESSION_BYTES
 from woodpecker.streaming.core.write.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
@@ -552,7 +553,9 @@ class PchannelOwner:
             leader.sequencer.end(NotWritten("this owner leaves"))
             leader.leave(max(self.machine.wanted, leader.term))
             await leader.close()
-            GARBAGE.size_bytes += SLICE_MEMORY_BYTES * leader.sequencer.fold.archives.count_slices()
+            fold = leader.sequencer.fold
+            GARBAGE.size_bytes += SLICE_MEMORY_BYTES * fold.archives.count_slices()
+            GARBAGE.size_bytes += SESSION_BYTES * len(fold.kafka_sessions)
         self.leader = self._writer = self._upkeep = self._log = None
         self._splitting = self._cleanup = None
         self._progress = Progress()

@@ -6,7 +6,7 @@ chooses between ``leader.durable``, which leaves those out, and ``leader.sequenc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Protocol
 
@@ -32,7 +32,7 @@ class ValidateRecords(Protocol):
 
     def __call__(
         self, vcid: int, records: Records, *, tick: int, over_quota: Refusal | None,
-        held_back: tuple[int, int] | None, ahead_max_ms: int, wall_us: int,
+        held_back: tuple[int, int] | None, ahead_max_ms: int, wall_us: int, session_room: int,
     ) -> Records | Again | Refuse: ...  # fmt: skip
 
 
@@ -144,13 +144,9 @@ class SequencedState:
         """Return the transaction that a producer has open in a channel, if there is one."""
         return self._fold.open_txns.of(vcid, producer)
 
-    def producers(self, vcids: Iterable[int]) -> dict[int, dict[int, KafkaSession]]:
-        """Return the sessions in these channels, by vcid and producer id."""
-        found: dict[int, dict[int, KafkaSession]] = {vcid: {} for vcid in vcids}
-        for (vcid, producer), session in self._fold.kafka_sessions.items():
-            if vcid in found:
-                found[vcid][producer] = session
-        return found
+    def producers(self, vcid: int) -> dict[int, KafkaSession]:
+        """Return the sessions in a channel, by producer id."""
+        return self._fold.kafka_sessions.in_channel(vcid)
 
     # --- groups ---
 

@@ -178,6 +178,7 @@ class StreamingNode:
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}
         self.memory.meters[Purpose.REQUESTS].append(self._queued_bytes)
+        self.memory.meters[Purpose.SESSIONS].append(self._context.sessions.held_bytes)
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)

@@ -92,6 +92,7 @@ export function MembersPage() {
             ["Tidying", held("tidying"), "number"],
             ["Transfers", held("transfers"), "number"],
             ["Read-ahead", held("read_ahead"), "number"],
+            ["Producer sessions", held("sessions"), "number"],
             ["Waiting clients", (each) => count(each.memory.waiting), "number"],
             ["First in line", (each) => each.memory.waiting > 0 && html`<${Text} value=${each.memory.waiters.join(", ")} />`],
           ]}

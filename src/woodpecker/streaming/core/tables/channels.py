@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from heapq import nsmallest
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.batch_meta import BatchMeta, Create
 from woodpecker.streaming.core.features import BOUNDED_DELETIONS
 from woodpecker.streaming.core.tables.base import VcidTable
@@ -27,6 +28,11 @@ class Vchannel:
     retention_age_s: int | None = None
     retention_bytes: int | None = None
 
+    @property
+    def topic(self) -> str:
+        """The topic that its name suggests, or else its own name."""
+        return possible_topic(self.name) or self.name
+
 
 class ChannelTable(VcidTable[Vchannel]):
     """Holds the existing channels by vcid, and the vcids of the deleted ones.
@@ -36,8 +42,8 @@ class ChannelTable(VcidTable[Vchannel]):
     ``deleted`` has only the highest vcids, and every lower one without a channel counts as deleted.
     """
 
-    # The order is found when it is first needed. As a slot it is neither copied nor stored.
-    __slots__ = ("_sorted",)
+    # These are found when they are first needed. As slots they are neither copied nor stored.
+    __slots__ = ("_by_topic", "_sorted")
 
     def __init__(
         self, rows: Mapping[int, Vchannel] | None = None, deleted: Iterable[int] = ()
@@ -45,6 +51,7 @@ class ChannelTable(VcidTable[Vchannel]):
         super().__init__(rows or ())
         self.deleted = set(deleted)
         self._sorted: list[int] | None = None
+        self._by_topic: dict[str, list[int]] | None = None
 
     def vcids_after(self, vcid: int, count: int) -> list[int]:
         """Return the ``count`` lowest vcids above ``vcid``, in order."""
@@ -53,12 +60,20 @@ class ChannelTable(VcidTable[Vchannel]):
         first = bisect_right(self._sorted, vcid)
         return self._sorted[first : first + count]
 
+    def of_same_topic(self, vcid: int) -> Sequence[int]:
+        """Return the vcids of all partitions in this log that belong to a channel's topic."""
+        if self._by_topic is None:
+            self._by_topic = {}
+            for other, channel in self.items():
+                self._by_topic.setdefault(channel.topic, []).append(other)
+        return self._by_topic[self[vcid].topic]
+
     def create(self, meta: BatchMeta, create: Create) -> bool:
         """Add the channel unless it exists or was deleted. Return whether it was added."""
         vcid = meta.column.vcid
         if vcid in self or vcid in self.deleted:
             return False
-        self._sorted = None
+        self._sorted = self._by_topic = None
         self[vcid] = Vchannel(
             name=create.name,
             seq=meta.seq,
@@ -70,7 +85,7 @@ class ChannelTable(VcidTable[Vchannel]):
 
     def delete(self, vcid: int, level: int) -> None:
         """Remove the channel for good."""
-        self._sorted = None
+        self._sorted = self._by_topic = None
         self.pop(vcid, None)
         self.deleted.add(vcid)
         if level >= BOUNDED_DELETIONS and (surplus := len(self.deleted) - MOST_DELETED) > 0:
@@ -97,5 +112,5 @@ class ChannelTable(VcidTable[Vchannel]):
 
     def remove(self, key: int) -> Vchannel:
         """Remove a channel that continues in another log, and so does not count as deleted."""
-        self._sorted = None
+        self._sorted = self._by_topic = None
         return self.pop(key)

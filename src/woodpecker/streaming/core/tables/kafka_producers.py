@@ -1,54 +1,217 @@
-"""The sessions of idempotent Kafka producers."""
+"""The sessions of idempotent Kafka producers.
+
+There is one for each pair of producer and partition, so a log can have a million. [C690] A session
+is therefore an integer key and a string of bytes, neither of which the garbage collector tracks.
+The bytes are its row in a checkpoint, so writing one only joins them.
+"""
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping
+from itertools import filterfalse, islice
+from typing import Self
+
+from msgspec import msgpack
+
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
 from woodpecker.streaming.core.offsets import KafkaSession, session_after
-from woodpecker.streaming.core.tables.base import PerChannelTable
+from woodpecker.streaming.core.steps import Steps, at_once, in_chunks
+from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.participants import OpenTxnTable
 
-# Recent sessions are never evicted, because their producers may still retry. They may fill the
-# table to this multiple of its limit. Only admission reads this number. The fold of every version
-# accepts any number of recent sessions, so it can change without changing a fold [C10].
-OVERFLOW = 4
+# A key is ``vcid * _STRIDE + producer id``. The factor exceeds every producer id, and is irregular
+# so that consecutive ids in consecutive channels get different hashes.
+_STRIDE = 0x9E37_79B9_7F4A_7C15
+# The longest idle sessions are looked up in portions, of which a table has about this many.
+_PORTIONS, _LEAST_PORTION = 64, 16
+
+_encode = msgpack.Encoder().encode
+_decode = msgpack.Decoder(tuple[tuple[int, int], KafkaSession]).decode
 
 
-class KafkaProducerTable(PerChannelTable[int, KafkaSession]):
-    """Holds the sessions by (vcid, producer id), longest idle first.
+class KafkaProducerTable(Table[int, bytes]):
+    """Holds a session for each vcid and producer id, longest idle first.
 
     An evicted session leaves no trace, so its producer may continue at any sequence number. A
-    session with an open transaction is never evicted.
+    session that is recent or has an open transaction is never evicted, however full the table is.
+    ``core/write/session_room.py`` limits how many are started.
+
+    Attributes:
+        counts: the number of sessions, by vcid.
     """
+
+    # These follow from the rows. As slots they are not stored.
+    __slots__ = ("_front", "_keys", "_keys_room", "counts")
+
+    def __init__(self) -> None:
+        self.counts = Counter[int]()
+        # The first rows, of which some may have been replaced or removed since. A dictionary finds
+        # its first row only by stepping over all that were deleted before it.
+        self._front = deque[tuple[int, bytes]]()
+        # The keys by vcid, including some removed ones. It is built when it is needed, and dropped
+        # after ``_keys_room`` new sessions.
+        self._keys: dict[int, list[int]] | None = None
+        self._keys_room = 0
+
+    def copy(self) -> Self:
+        """Return an independent table."""
+        other = type(self)()
+        other.update(self)
+        other.counts.update(self.counts)
+        return other
+
+    def load(self, rows: Iterable[bytes]) -> None:
+        """Add the next rows of a checkpoint. Raises: MsgspecError."""
+        for row in rows:
+            vcid, producer = _decode(row)[0]
+            self[vcid * _STRIDE + producer] = row
+            self.counts[vcid] += 1
+
+    def vcid_of(self, key: int) -> int:
+        """Return the channel of a session."""
+        return key // _STRIDE
+
+    def of(self, vcid: int, producer: int) -> KafkaSession | None:
+        """Return a producer's session in a channel, or None."""
+        row = self.get(vcid * _STRIDE + producer)
+        return None if row is None else _decode(row)[1]
+
+    def in_channel(self, vcid: int) -> dict[int, KafkaSession]:
+        """Return the sessions of one channel by producer id, longest idle first."""
+        found = [(key % _STRIDE, _decode(self[key])[1]) for key in self._keys_of(vcid)]
+        return dict(sorted(found, key=lambda one: one[1].last_tick))
+
+    def has_idle(self, before_tick: int, open_txns: OpenTxnTable) -> bool:
+        """Return whether a session without an open transaction was last used before a tick."""
+        return self._idlest(before_tick, open_txns) is not None
 
     def add_batch(
         self, meta: BatchMeta, records: Records, limits: TableLimits, open_txns: OpenTxnTable
     ) -> None:
         """Record the batch of an idempotent producer in its session."""
-        key = meta.column.vcid, records.producer
-        session = self.pop(key, None)
-        if session is None:
-            self._make_room(meta.tick, limits, open_txns)
-            self.put(key, session_after(None, meta, records))
-        else:
-            self[key] = session_after(session, meta, records)
+        vcid, producer = who = meta.column.vcid, records.producer
+        key = vcid * _STRIDE + producer
+        row = self.pop(key, None)
+        if row is not None:
+            self[key] = _encode((who, session_after(_decode(row)[1], meta, records)))
+            return
+        self._make_room(meta.tick, limits, open_txns)
+        self[key] = _encode((who, session_after(None, meta, records)))
+        self.counts[vcid] += 1
+        if self._keys is not None:
+            self._keys[vcid].append(key)
+            self._keys_room -= 1
+            if self._keys_room < 0:
+                self._keys = None
 
-    def has_room(self, tick: int, limits: TableLimits) -> bool:
-        """Return whether a batch at ``tick`` may start a new session."""
-        if len(self) < OVERFLOW * limits.sessions:
-            return True
-        return next(iter(self.values())).last_tick < tick - limits.session_young_us
+    def remove(self, key: int) -> bytes:
+        """Remove a session and return its row."""
+        self._count_removed({key // _STRIDE: 1})
+        return self.pop(key)
+
+    def drop_channel(self, vcid: int) -> None:
+        """Remove the sessions of a deleted channel."""
+        for key in self._keys_of(vcid):
+            del self[key]
+        self.counts.pop(vcid, None)
+
+    def retain(self, keeps: Callable[[int], bool]) -> None:
+        """Remove the sessions that belong to the other side of a split."""
+        at_once(self.retaining(keeps))
+
+    def retaining(self, keeps: Callable[[int], bool]) -> Steps[None]:
+        """Do the work of ``retain`` in steps."""
+
+        def sift(keys: list[int]) -> None:
+            self._remove_all([key for key in keys if key // _STRIDE in leaving])
+
+        if leaving := {vcid for vcid in self.counts if not keeps(vcid)}:
+            yield from in_chunks(list(self), sift)
+
+    def _keys_of(self, vcid: int) -> set[int]:
+        """Return the keys of a channel. One pass over the table serves all partitions of a topic."""
+        if vcid not in self.counts:
+            return set()
+        if self._keys is None:
+            self._keys = by_vcid = defaultdict[int, list[int]](list)
+            self._keys_room = len(self) // 4
+            for key in self:
+                by_vcid[key // _STRIDE].append(key)
+        return set(filter(self.__contains__, self._keys[vcid]))
+
+    def _remove_all(self, keys: list[int]) -> None:
+        self._count_removed(Counter(map(_STRIDE.__rfloordiv__, keys)))
+        for key in keys:
+            del self[key]
+
+    def _count_removed(self, removed: Mapping[int, int]) -> None:
+        for vcid, count in removed.items():
+            self.counts[vcid] -= count
+            if not self.counts[vcid]:
+                del self.counts[vcid]
+
+    # --- eviction ---
 
     def _make_room(self, tick: int, limits: TableLimits, open_txns: OpenTxnTable) -> None:
         """Evict the expired sessions, and the longest idle ones while the table is full."""
-        # Collect first: a new iterator for each eviction would step over all the deleted rows.
-        evicted: list[tuple[int, int]] = []
-        for key, idlest in self.items():
-            age_us = tick - idlest.last_tick
-            is_full = len(self) - len(evicted) >= limits.sessions
-            must_yield = is_full and age_us > limits.session_young_us
-            if age_us <= limits.session_forget_us and not must_yield:
-                break
-            if open_txns.of(*key) is None:
-                evicted.append(key)
-        for key in evicted:
+        evicted, many = 0, self._portion
+        while True:
+            kept_us = limits.session_forget_us
+            if len(self) >= limits.sessions:
+                kept_us = min(kept_us, limits.session_young_us)
+            if (key := self._idlest(tick - kept_us, open_txns)) is None:
+                return
             self.remove(key)
+            evicted += 1
+            if evicted == many and len(self) > limits.sessions:
+                self._evict_many(tick - kept_us, len(self) - limits.sessions, open_txns)
+
+    def _evict_many(self, before_tick: int, most: int, open_txns: OpenTxnTable) -> None:
+        """Evict faster than one by one. After a time without new sessions, nearly all are due."""
+        keys = list(self)
+        due = bisect_left(keys, before_tick, hi=most, key=self._last_tick)
+        end_tick = self._last_tick(keys[due]) if due < len(keys) else before_tick
+        in_transaction = {
+            target * _STRIDE + txn.producer
+            for target, txns in open_txns.items()
+            if isinstance(target, int)
+            for txn in txns
+        }
+        spared = {key for key in in_transaction if key in self and self._last_tick(key) < end_tick}
+        self._front.clear()
+        if 2 * due < len(keys):
+            self._remove_all(list(filterfalse(spared.__contains__, keys[:due])))
+            return
+        kept = {key: self[key] for key in sorted(spared, key=self._last_tick)}
+        kept.update(islice(self.items(), due, None))
+        self.clear()
+        self.update(kept)
+        self.counts = Counter(map(_STRIDE.__rfloordiv__, kept))
+        self._keys = None
+
+    def _last_tick(self, key: int) -> int:
+        return _decode(self[key])[1].last_tick
+
+    def _idlest(self, before_tick: int, open_txns: OpenTxnTable) -> int | None:
+        """Return the first session without an open transaction, if it is idle since before a tick."""
+        front, at = self._front, 0
+        while at < len(self):
+            if at == len(front):
+                front.extend(islice(self.items(), at, at + self._portion))
+            key, row = front[at]
+            if self.get(key) is not row:
+                del front[at]
+                continue
+            who, session = _decode(row)
+            if session.last_tick >= before_tick:
+                break
+            if open_txns.of(*who) is None:
+                return key
+            at += 1
+        return None
+
+    @property
+    def _portion(self) -> int:
+        return max(_LEAST_PORTION, len(self) // _PORTIONS)

@@ -5,6 +5,9 @@ changes nothing. An unknown producer may begin at any sequence number, because i
 forgotten. A number below that beginning is a gap, and is never reported as written: the producer's
 first batch may have been refused temporarily and its second accepted. To keep the order on one
 connection, ``held_back`` makes later batches wait for the refused one.
+
+[C694] A producer that has to wait for its session is told so at once. That says nothing about the
+log, so it needs neither a durable write nor a proof of ownership.
 """
 
 from __future__ import annotations
@@ -12,9 +15,10 @@ from __future__ import annotations
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.offsets import follows
+from woodpecker.streaming.core.offsets import KafkaSession, follows
 from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import TABLE_FULL_MS, Refuse, write_refusal
+from woodpecker.streaming.core.write.session_room import crowding
 
 # A record with a create time far ahead of our clock would match all later lookups by time.
 AHEAD_MS = 3_600_000
@@ -44,6 +48,7 @@ def validate_records(
     held_back: tuple[int, int] | None = None,
     ahead_max_ms: int = AHEAD_MS,
     wall_us: int = 0,
+    session_room: int = 0,
 ) -> Records | Again | Refuse:
     """Validate a record batch. Return ``records`` if it should be written, or else the response.
 
@@ -56,13 +61,17 @@ def validate_records(
             temporarily on the same connection.
         ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is
             later. Ticks lag behind the wall clock for some seconds after it has jumped.
+        session_room: how many sessions the member's memory allows in this log.
     """
     # A repeat gets its first result before any other check [C4].
-    if records.producer >= 0 and (found := _session(fold, vcid, records, tick, held_back)):
-        if isinstance(found, Again):
-            return found
-        refusal = found
-    elif closed := write_refusal(fold, vcid):
+    if records.producer >= 0:
+        session = fold.kafka_sessions.of(vcid, records.producer)
+        if session is None:
+            if wait := _reason_to_wait(fold, vcid, records, tick, held_back, session_room):
+                return Refuse(refusal=wait)
+        elif not follows(session, records):
+            return _out_of_order(fold, session, records)
+    if closed := write_refusal(fold, vcid):
         refusal = closed
     elif vcid not in fold.offsets:
         refusal = _NOT_COUNTED
@@ -82,38 +91,41 @@ def validate_records(
     return Refuse(refusal=refusal, rests_on=fold.next_seq)
 
 
-def _session(
-    fold: Fold, vcid: int, records: Records, tick: int, held_back: tuple[int, int] | None
-) -> Again | Refusal | None:
-    session = fold.kafka_sessions.get((vcid, records.producer))
-    if session is not None and follows(session, records):
+def _reason_to_wait(
+    fold: Fold, vcid: int, records: Records, tick: int, held_back: tuple[int, int] | None, room: int
+) -> Refusal | None:
+    """Return why a batch may not start a session now. A channel that is gone is refused later."""
+    if vcid not in fold.vchannels:
         return None
+    if held_back is not None and held_back[0] == records.epoch and held_back[1] != records.sequence:
+        text = (
+            f"Kafka producer {records.producer}: sequence {held_back[1]} was refused temporarily "
+            "and must be sent again first"
+        )
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
+    if (held := crowding(fold, vcid, tick=tick, memory_room=room)) is None:
+        return None
+    text = (
+        f"new producers of topic {fold.vchannels[vcid].topic!r} have to wait: {held} producers, "
+        f"counted per partition, have written to it in the last "
+        f"{fold.limits.session_young_us // 60_000_000} minutes, and this log has memory for few more "
+        f"than its {len(fold.kafka_sessions)}. Reuse producers, set enable.idempotence=false in "
+        "short-lived ones, or give the member more memory"
+    )
+    return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS, reason=TABLE_FULL)
+
+
+def _out_of_order(fold: Fold, session: KafkaSession, records: Records) -> Again | Refuse:
     who = f"Kafka producer {records.producer}"
-    if session is None:
-        if (
-            held_back is not None
-            and held_back[0] == records.epoch
-            and held_back[1] != records.sequence
-        ):
-            text = f"{who}: sequence {held_back[1]} was refused temporarily and must be sent again first"
-            return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
-        if not fold.kafka_sessions.has_room(tick, fold.limits):
-            text = (
-                f"{who} has to wait: {len(fold.kafka_sessions)} producers, counted per partition, "
-                f"have written to this log in the last {fold.limits.session_young_us // 60_000_000} "
-                "minutes; reuse producers, or spread the partitions over more logs"
-            )
-            return Refusal(
-                kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS, reason=TABLE_FULL
-            )
-        return None
     if records.epoch < session.epoch:
         text = f"{who}: epoch {records.epoch} was replaced by {session.epoch}"
-        return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
+        refusal = Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
+        return Refuse(refusal=refusal, rests_on=fold.next_seq)
     if records.epoch == session.epoch:
         for written in session.results:
             if (written.sequence, written.count) == (records.sequence, records.count):
                 return Again(offset=written.offset)
     expected = session.results[-1].next_sequence if records.epoch == session.epoch else 0
     text = f"{who}: sequence {records.sequence} came where {expected} must follow"
-    return Refusal(kind=ErrorCode.GAP, message=text, expected=expected)
+    refusal = Refusal(kind=ErrorCode.GAP, message=text, expected=expected)
+    return Refuse(refusal=refusal, rests_on=fold.next_seq)

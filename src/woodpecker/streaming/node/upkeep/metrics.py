@@ -230,6 +230,11 @@ class Counts:
             self._observer.count(Counter.STREAM_ARCHIVE_WRITTEN, written_bytes - self._archived)
             self._archived = written_bytes
 
+    def show_sessions(self, count: int, room: int) -> None:
+        """Set the gauges of the sessions of Kafka producers."""
+        self._observer.gauge(Gauge.KAFKA_SESSIONS, count, pchannel=self._pchannel)
+        self._observer.gauge(Gauge.KAFKA_SESSIONS_LIMIT, room, pchannel=self._pchannel)
+
     def show_queues(self, messages: Mapping[str, int], at_limit: int) -> None:
         """Set the gauges of the queues. ``messages`` is by state."""
         gauge, pchannel = self._observer.gauge, self._pchannel
@@ -244,6 +249,7 @@ class Counts:
         self.tell()
         self.show_archive(None, 0)
         self.show_queues({}, 0)
+        self.show_sessions(0, 0)
         empty = Fold()
         self.show(
             empty, Ticks(last=0, limit=0, acked=0), RateState(), now_us=0, unsaved_bytes=0,

@@ -14,9 +14,11 @@ from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.write import rates
+from woodpecker.streaming.core.write.session_room import room_of
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.slowing import SlowedTopics
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -69,6 +71,7 @@ class Upkeep:
         self.uncheckpointed_bytes = 0
         self._cursor_lag = 0  # in entries
         self._said = ""  # the last error logged by _save, so that it is not logged again
+        self._count_sessions(None)
         spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
         self._slowed = SlowedTopics(leader)
@@ -90,10 +93,11 @@ class Upkeep:
             self._tasks.append(spawn(work, f"queue metrics of {leader.name}"))
 
     async def stop(self) -> None:
-        """Cancel all tasks and stop counting the pchannel's stored bytes against quotas."""
+        """Cancel all tasks and stop counting the pchannel's stored bytes and sessions."""
         await cancel_and_wait(*self._tasks, self._saving)
         self._leader.archive.figures.close()
         self._leader.context.quotas.forget(self._leader.name)
+        self._leader.context.sessions.forget(self._leader.name)
 
     async def write_checkpoint(self) -> CheckpointsRecord | None:
         """Save the current fold once it is acknowledged. Return None if nothing has changed.
@@ -153,6 +157,7 @@ class Upkeep:
             self.uncheckpointed_bytes = leader.written_bytes - self._saved_bytes
             loads = loads_of(leader, self.uncheckpointed_bytes, self._checkpoint_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
+            self._count_sessions(leader.session_room)
             self._show()
             self._slowed.look()
             if leader.counts.messages_s:
@@ -182,6 +187,15 @@ class Upkeep:
                 self._cursor_lag = subscriptions.largest_lag()
             await leader.runtime.sleep_ms(SUBSCRIPTIONS_MS)
 
+    def _count_sessions(self, room_before: int | None) -> None:
+        leader = self._leader
+        leader.session_room = leader.context.sessions.report(
+            leader.name,
+            len(leader.sequencer.fold.kafka_sessions),
+            part_bytes(leader.settings.budget_bytes, Purpose.SESSIONS),
+            room_before,
+        )
+
     def _show(self) -> None:
         leader = self._leader
         leader.archive.figures.count()
@@ -198,6 +212,10 @@ class Upkeep:
                 cursor_lag=self._cursor_lag,
                 tail=leader.listeners.count - leader.reading,
                 catchup=leader.reading,
+            )
+            fold = leader.sequencer.fold
+            leader.counts.show_sessions(
+                len(fold.kafka_sessions), room_of(fold, leader.session_room)
             )
 
     def _is_save_due(self) -> bool:

@@ -85,7 +85,7 @@ def forgets_refused(fold: Fold, vcid: int, records: Records, **more: Any) -> Any
 
 def written_before(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
     """Mutant: the same, and what lies below the beginning of a session counts as written."""
-    session = fold.kafka_sessions.get((vcid, records.producer))
+    session = fold.kafka_sessions.of(vcid, records.producer)
     if session is not None and records.sequence < session.results[0].sequence:
         return Again(offset=session.results[0].offset)
     return forgets_refused(fold, vcid, records, **more)
