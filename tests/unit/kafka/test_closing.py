@@ -193,6 +193,8 @@ async def test_a_closed_connection_leaves_no_reference_cycle(visit):
         try:
             gone = await come_and_go()
             await asyncio.sleep(1)
+            # Unlike the real runtime, the virtual one keeps ended tasks until others have started.
+            service.runtime.tasks = [task for task in service.runtime.tasks if not task.done()]
             assert gone() is None
             gc.set_debug(gc.DEBUG_SAVEALL)
             gc.collect()

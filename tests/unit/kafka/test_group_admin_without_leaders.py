@@ -24,7 +24,7 @@ async def admin(address, log):
 def lose_second_leader(log):
     find = log.find
 
-    async def without_leader(names):
+    async def without_leader(names, **_):
         return [
             replace(
                 topic, partitions=(topic.partitions[0], replace(topic.partitions[1], leader=""))
@@ -36,7 +36,7 @@ def lose_second_leader(log):
 
 
 def lose_store(log):
-    async def refuse(_):
+    async def refuse(*_, **__):
         raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "the store does not answer")
 
     log.find = refuse
