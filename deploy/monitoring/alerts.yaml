@@ -70,6 +70,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} clients of {{ $labels.instance }} wait for memory"
+      - alert: WoodpeckerProcessFull
+        expr: max by (job, instance) (woodpecker_stream_turn_longest_wait_ms{kind!="empty_answer"}) > 100
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of CPU time, and its clients wait for their turns"
       - alert: WoodpeckerLogsNotServed
         expr: sum by (job) (woodpecker_stream_unassigned_pchannels) > 0
         for: 2m

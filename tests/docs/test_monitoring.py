@@ -27,6 +27,8 @@ from woodpecker.server.roles.streaming_pages import (
     MEMBER,
     PCHANNEL,
     TOKEN_CHECKS,
+    TURN_COUNTERS,
+    TURN_GAUGES,
 )
 from woodpecker.streaming.settings import DEFAULTS
 
@@ -46,6 +48,7 @@ def known_metrics() -> set[str]:
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
         *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP, BUDGET)),
         *(f"woodpecker_stream_{name}" for name in (BUDGET_HELD, BUDGET_RECLAIMS, BUDGET_WAITING)),
+        *(f"woodpecker_stream_{name}" for name in (*TURN_COUNTERS, *TURN_GAUGES)),
     }
 
 

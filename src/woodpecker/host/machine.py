@@ -135,6 +135,8 @@ def open_descriptors(pid: int | str = OWN) -> int:
 
 def open_files_limit() -> int:
     """Return how many files this process may have open."""
+    if sys.platform == "win32" or resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 0:
+        return sys.maxsize
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 

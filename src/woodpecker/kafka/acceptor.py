@@ -1,43 +1,166 @@
-"""Accepts all waiting connections together.
+"""Accepts Kafka's connections in turns, as long as the process has room for them [C682].
 
-uvloop accepts only one in each iteration. On a busy server, a client that connects behind hundreds
-of others would time out before its first request is read.
+The event loops' own servers cannot do that. They accept one connection in each iteration or
+thousands, and go on until the process has no descriptor left for its store.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
 
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.runtime.tasks import TaskSet
 
-AT_ONCE = 64
+# A client that finds the backlog full tries again only after seconds. Linux allows 4,096 by default.
+BACKLOG = 8192
+ACCEPT_US = 200
+RETRY_S = 0.05
+WARN_EVERY_MS = 60_000
+
+_log = logging.getLogger("woodpecker.kafka")
+
+
+class _Closed(NamedTuple):
+    name: str
+    family: socket.AddressFamily
+    address: Any
 
 
 class Acceptor:
-    """The protocol factory of ``server``, which its owner sets before it serves."""
+    """Owns the listening sockets of one server. Call ``bind``, ``start`` and then ``close``.
 
-    def __init__(self, make: Callable[[], asyncio.BaseProtocol], tasks: TaskSet) -> None:
-        self.server: asyncio.Server | None = None
-        self._make, self._tasks = make, tasks
+    Args:
+        make: Returns the protocol for a connection to the listener of that name.
+        why_full: Says why no further connection fits, or returns "". It is told how many are
+            accepted and have no protocol yet.
+    """
 
-    def __call__(self) -> asyncio.BaseProtocol:
-        """Return the protocol for one connection, and accept those behind it."""
-        if self.server and not isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop):
-            for one in self.server.sockets:
-                # Usually nobody is left. The event loop meets any other error itself.
-                with suppress(OSError), one.dup() as listener:
-                    listener.settimeout(0)
-                    for _ in range(AT_ONCE):
-                        self._tasks.spawn(self._attach(listener.accept()[0]), "accept a client")
-        return self._make()
+    def __init__(
+        self, runtime: Runtime, make: Callable[[str], asyncio.BaseProtocol],
+        why_full: Callable[[int], str] = lambda _: "",
+    ) -> None:  # fmt: skip
+        self._runtime, self._make, self._why_full = runtime, make, why_full
+        self._names: dict[socket.socket, str] = {}
+        self._closed: list[_Closed] = []  # by ``refuse``
+        self._timers: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._scheduler = Scheduler()
+        self._attaching = TaskSet(runtime)
+        self._unattached = 0
+        self._quiet_until_ms = -float("inf")
 
-    async def _attach(self, sock: socket.socket) -> None:
+    async def bind(self, name: str, host: str | None, port: int) -> int:
+        """Listen on all addresses of a host without accepting yet, and return the port.
+
+        Raises: OSError.
+        """
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(asyncio.Protocol, host, port, start_serving=False)
+        sockets = [bound.dup() for bound in server.sockets]
+        server.close()
+        try:
+            for one in sockets:
+                one.settimeout(0)
+                # Until a socket listens, another can bind the same address.
+                one.listen(BACKLOG)
+        except OSError:
+            for one in sockets:
+                one.close()
+            raise
+        self._names |= dict.fromkeys(sockets, name)
+        return int(sockets[0].getsockname()[1])
+
+    def start(self, scheduler: Scheduler) -> None:
+        """Begin to accept connections."""
+        self._scheduler = scheduler
+        for listener in self._names:
+            self._watch(listener)
+
+    def refuse(self) -> None:
+        """Close the ports, so that the system refuses new connections until ``resume``."""
+        while self._names:
+            listener, name = self._names.popitem()
+            self._closed.append(_Closed(name, listener.family, listener.getsockname()))
+            self._unwatch(listener)
+            listener.close()
+
+    def resume(self) -> None:
+        """Listen again after ``refuse``. Repeat this, in case another program has had a port."""
+        for one in list(self._closed):
+            try:
+                listener = socket.create_server(one.address, family=one.family, backlog=BACKLOG)
+            except OSError as error:
+                self._warn(f"{error.strerror}. Stop the program that uses this member's port")
+                continue
+            listener.settimeout(0)
+            self._closed.remove(one)
+            self._names[listener] = one.name
+            self._watch(listener)
+
+    async def close(self) -> None:
+        """Close the ports for good, and wait until each accepted connection has its protocol."""
+        self.refuse()
+        self._closed.clear()
+        await asyncio.gather(*self._attaching, return_exceptions=True)
+
+    def _watch(self, listener: socket.socket) -> None:
+        try:
+            asyncio.get_running_loop().add_reader(listener.fileno(), self._line_up, listener)
+        except NotImplementedError:  # on Windows
+            self._try_later(listener)
+
+    def _unwatch(self, listener: socket.socket) -> None:
+        if (timer := self._timers.pop(listener, None)) is not None:
+            timer.cancel()
+        with suppress(NotImplementedError):
+            asyncio.get_running_loop().remove_reader(listener.fileno())
+
+    def _try_later(self, listener: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        self._timers[listener] = loop.call_later(RETRY_S, self._line_up, listener)
+
+    def _line_up(self, listener: socket.socket) -> None:
+        self._unwatch(listener)
+        self._scheduler.join(Kind.CONNECT, partial(self._accept, listener))
+
+    def _accept(self, listener: socket.socket) -> None:
+        if listener not in self._names:
+            return
+        try:
+            if not (problem := self._why_full(self._unattached)):
+                accepted, _ = listener.accept()
+        except (BlockingIOError, ConnectionError):  # nobody waits, or the client has left
+            self._watch(listener)
+            return
+        except OSError as error:
+            problem = f"{error.strerror}. Raise the limit on open files, or add members"
+        if problem:
+            self._warn(problem)
+            self._try_later(listener)
+            return
+        self._unattached += 1
+        self._attaching.spawn(self._attach(accepted, self._names[listener]), "accept a client")
+        self._scheduler.charge(Kind.CONNECT, ACCEPT_US)
+        self._scheduler.join(Kind.CONNECT, partial(self._accept, listener))
+
+    async def _attach(self, sock: socket.socket, name: str) -> None:
         try:
             sock.settimeout(0)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await asyncio.get_running_loop().connect_accepted_socket(self._make, sock)
+            loop = asyncio.get_running_loop()
+            await loop.connect_accepted_socket(partial(self._make, name), sock)
         except OSError:  # the client has left already
             sock.close()
+        finally:
+            self._unattached -= 1
+
+    def _warn(self, problem: str) -> None:
+        if (now_ms := self._runtime.monotonic_ms()) >= self._quiet_until_ms:
+            self._quiet_until_ms = now_ms + WARN_EVERY_MS
+            _log.warning("new Kafka clients have to wait: %s", problem)

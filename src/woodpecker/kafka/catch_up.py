@@ -38,6 +38,11 @@ class CatchUpPace:
         self._earlier_waits: dict[int, int] = {}
         self._first_slice_ms: float | None = None
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether the latest Fetch had to read from the log or the archive."""
+        return bool(self._places) or self._first_slice_ms is not None
+
     def begin_fetch(self) -> None:
         """Forget the partitions that the previous request did not read from the log."""
         if self._places or self._earlier_places:

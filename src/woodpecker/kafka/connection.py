@@ -19,19 +19,19 @@ from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, unsent_b
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
+from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT, REQUEST_US, cost_us, kind_of
 from woodpecker.kafka.request_memory import RequestMemory
 from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
-from woodpecker.kafka.response_memory import SENDING_BYTES, ResponseMemory
+from woodpecker.kafka.response_memory import ResponseMemory
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
-from woodpecker.kafka.turns import Turns
 from woodpecker.kafka.wire.bare import BARE, write_token
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import Request, UnknownVersion, write_response
 from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.runtime.scheduler import Account, Kind, Scheduler
 from woodpecker.streaming.node.memory import Client
 
 # One connection may hold this much in unanswered requests, if the budget of all has room for it. It
@@ -40,8 +40,11 @@ HELD_MAX_BYTES = 48 << 20
 # Requests other than Produce can have large responses, so they count as so large that only this many
 # fit. Reading also pauses when this many requests of any kind have not started.
 HELD_MAX_COUNT = 1000
-# A turn starts requests of this size, which are about 60 small ones and take about 2 ms.
-TURN_BYTES = 128 << 10
+# A turn starts about 60 small Produce requests.
+TURN_US = 2_000
+# A connection that waits for its turn is read until it holds this much, which spares most of them
+# the system calls to pause and resume.
+READ_AHEAD_BYTES = 128 << 10
 # This limits the waiting batches with acks=0 of all disconnected clients together. A small
 # budget lowers it to its part for requests, but not below what one connection may hold.
 ORPHANED_MAX_BYTES = 256 << 20
@@ -105,8 +108,7 @@ class Shared:
     budget: RequestShares = field(default_factory=RequestShares)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connections: dict[KafkaConnection, None] = field(default_factory=dict)
-    turns: Turns = field(default_factory=Turns)
-    sending: WorkBudget = field(default_factory=lambda: WorkBudget(SENDING_BYTES))
+    scheduler: Scheduler = field(default_factory=Scheduler)
     received: memoryview = field(default_factory=lambda: memoryview(bytearray(BUFFER_BYTES)))
     envelopes: dict[bytes, Envelope] = field(default_factory=dict)
 
@@ -126,7 +128,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def __init__(self, shared: Shared, listener: str) -> None:
         self._memory = shared.budget.memory
-        self._responses = ResponseMemory(self._memory, str, shared.sending)
+        self._responses = ResponseMemory(self._memory, str)
         self.session = KafkaConnectionState(listener=listener, host="", responses=self._responses)
         self._responses.next.name = self.session.describe
         self._client = Client()
@@ -141,7 +143,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._current: Call | ProduceCall | None = None  # the last of those, while it is handled
         self._handler: asyncio.Task[None] | None = None
         self._held = 0
-        self._turn_bytes = TURN_BYTES  # what is left of its turn
+        self._turn_us = TURN_US  # what is left of its turn
+        self._account = Account()
         self._idle_ms = 0
         self._is_in_line = self._is_flushing = False
         self._is_reading = self._is_writable = True
@@ -249,7 +252,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return self._reader.free_space()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Queue every complete request, and take a turn unless the connection waits for one."""
+        """Queue every complete request, and take a turn at once if the server has time for it."""
         # Unread bytes would turn the end of the connection into a reset, which can lose responses.
         if self._is_closing:
             return
@@ -263,8 +266,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         else:
             if self._deadline is not None and self._waiting:
                 self._cancel_deadline()
-            if not self._is_in_line:
+            if self._shared.scheduler.has_room and not self._is_in_line:
                 self._take_turn()
+            else:
+                self._end_turn()
             if self._reader.large_bytes or self._arriving:
                 self._follow_arriving(is_new=complete_bytes > 0)
 
@@ -311,7 +316,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     # --- starting requests ---
 
     def _take_turn(self) -> None:
-        self._is_in_line, self._turn_bytes = False, TURN_BYTES
+        self._is_in_line, self._turn_us = False, TURN_US
         try:
             if self._handler is None and (call := self._start_ready()) is not None:
                 self._handler = self._shared.runtime.spawn(self._handle(call), "kafka serve")
@@ -322,16 +327,25 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _start_ready(self) -> Call | ProduceCall | None:
         """Start requests until the turn is over, or return the first one that needs a task."""
         waiting, started, producing = self._waiting, self._started, self._producing
+        scheduler, left_us, current = self._shared.scheduler, self._turn_us, None
         if waiting and type(waiting[0]) is ProduceCall:
             producing.begin_turn()
-        while waiting and self._turn_bytes > 0 and self._is_writable:
-            call = waiting.popleft()
-            started.append(call)
-            self._turn_bytes -= call.size
-            if type(call) is not ProduceCall or not producing.start(call):
-                self._current = call
-                return call
-        return None
+        while waiting and left_us > 0 and self._is_writable:
+            started.append(call := waiting.popleft())
+            if isinstance(call, Call):
+                kind = kind_of(call, self.session)
+                scheduler.charge(kind, cost_us(call, self.session), self._account)
+            else:
+                left_us -= BATCH_US * len(call.batches) + (call.size >> PRODUCED_SHIFT)
+                if producing.start(call):
+                    continue
+                left_us -= REQUEST_US
+            self._current = current = call
+            break
+        if left_us < self._turn_us:
+            scheduler.charge(Kind.PRODUCE, self._turn_us - left_us, self._account)
+            self._turn_us = left_us
+        return current
 
     async def _handle(self, call: Call | ProduceCall | None) -> None:
         """Handle a request that may have to wait, and after a Produce request the rest of the turn."""
@@ -380,16 +394,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _end_turn(self) -> None:
         """Line up if there is more to do, and read only while the backlog can be cleared soon."""
-        if self._waiting or self._turn_bytes <= 0:
-            if self._handler is None and self._is_writable and not self._is_in_line:
-                self._is_in_line = True
-                self._shared.turns.join(self._take_turn)
+        if (waiting := self._waiting) or self._turn_us <= 0:
+            if self._handler is not None:
+                self.session.empty_answer.hurry()
+            elif self._is_writable and not self._is_in_line:
+                self._is_in_line, call = True, waiting[0] if waiting else None
+                kind = kind_of(call, self.session) if type(call) is Call else Kind.PRODUCE
+                self._shared.scheduler.join(kind, self._take_turn, self._account)
             self._regulate_reading()
         elif self._is_in_line or not self._is_reading or self._held > OWN_BYTES:
             self._regulate_reading()
 
     def _regulate_reading(self) -> None:
-        is_behind = not self._has_room() or self._is_in_line or len(self._waiting) > HELD_MAX_COUNT
+        has_enough = self._is_in_line and (self._turn_us <= 0 or self._held > READ_AHEAD_BYTES)
+        is_behind = not self._has_room() or has_enough or len(self._waiting) > HELD_MAX_COUNT
         if self._reader.large_bytes and self._transport is not None:
             if is_behind:
                 # Others must not wait for a connection that is paused, perhaps by a quota.

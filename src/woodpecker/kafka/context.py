@@ -10,6 +10,7 @@ from typing import Protocol
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.encoded_topics import EncodedTopics
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Queues, Topics, Transactions
 from woodpecker.kafka.session import KafkaConnectionState
@@ -19,6 +20,7 @@ from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.features import LEVEL
@@ -114,9 +116,11 @@ class RequestContext:
     since_departure_ms: Callable[[], float] = lambda: math.inf
     has_stepped_aside: Callable[[], bool] = lambda: False
     memory: MemoryBudget = field(default_factory=MemoryBudget)
+    scheduler: Scheduler = field(default_factory=Scheduler)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)
+    encoded_topics: EncodedTopics = field(default_factory=EncodedTopics)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
     share_states: ShareStates = field(default_factory=ShareStates)
 

@@ -29,11 +29,13 @@ class Call(Struct, eq=False):
 
     Attributes:
         size: The memory that it counts with.
+        sent_bytes: Its size on the wire.
         frame: The response, or None until it is ready.
     """
 
     request: Request
     size: int
+    sent_bytes: int = 0
     frame: list[Part] | None = None
 
 
@@ -119,7 +121,7 @@ class FrameReader:
             return self._call_of(read_token(frame, self._session.client), len(frame))
         request = read_request(frame)
         if type(request.body) is not ProduceRequest:
-            return Call(request, len(frame) + self._call_bytes)
+            return Call(request, len(frame) + self._call_bytes, len(frame))
         call = call_of(request, request.body, len(frame))
         self._known.learn(frame, call)
         return call
@@ -127,7 +129,7 @@ class FrameReader:
     def _call_of(self, request: Request, size: int) -> Call | ProduceCall:
         if type(request.body) is ProduceRequest:
             return call_of(request, request.body, size)
-        return Call(request, size + self._call_bytes)
+        return Call(request, size + self._call_bytes, size)
 
     def _keep(self, begin: int, filled: int) -> None:
         """Keep the bytes of an incomplete frame in a private buffer.

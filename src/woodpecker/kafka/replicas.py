@@ -38,10 +38,12 @@ class Placement:
 
     Attributes:
         numbers: The broker id of each node.
+        key: Is equal for placements that give the same answers.
     """
 
     def __init__(self, brokers: Sequence[BrokerAddress]) -> None:
         self.numbers = {broker.node: broker.number for broker in brokers}
+        self.key = tuple((broker.node, broker.number, broker.zone) for broker in brokers)
         self._zones = {broker.number: broker.zone for broker in brokers}
         self._lists: dict[tuple[str, int], tuple[int, ...]] = {}
 

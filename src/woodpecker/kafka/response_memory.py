@@ -6,13 +6,9 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import Line
 from woodpecker.streaming.node.memory import MemoryBudget, Reservation
 
-# One iteration of the event loop begins about this much in large responses. A write needs many
-# iterations, so longer ones would let a crowd of consumers starve the producers.
-SENDING_BYTES = 2 << 20
 # A Fetch that has waited for memory in vain costs about as much time as a response of this size.
 STARVED_BYTES = 1 << 20
 
@@ -20,38 +16,19 @@ STARVED_BYTES = 1 << 20
 class ResponseMemory:
     """A connection builds one response with records at a time, but several may be unsent.
 
-    Args:
-        sending: Counts bytes, and is shared by all connections.
-
     Attributes:
         next: The reservation for the response that is being built.
         unsent: The memory of finished responses.
         last_bytes: The cost of the previous response if it was large or starved, and otherwise 0.
+        is_starved: Whether the previous Fetch has waited for memory in vain.
     """
 
-    def __init__(
-        self, budget: MemoryBudget, name: Callable[[], str], sending: WorkBudget | None = None
-    ) -> None:
-        self.last_bytes = 0
-        self._sending = sending or WorkBudget(SENDING_BYTES)
+    def __init__(self, budget: MemoryBudget, name: Callable[[], str]) -> None:
+        self.last_bytes, self.is_starved = 0, False
         self._budget = budget
         self._turn = asyncio.Event()
         self.next = Reservation(budget, name, self._turn.set)
         self.unsent: list[tuple[Line[Reservation], int]] = []
-
-    async def take_turn(self) -> None:
-        """Wait until another response like the previous one may begin."""
-        size_bytes, self.last_bytes, begun = self.last_bytes, 0, asyncio.Event()
-
-        def begin() -> None:
-            self._sending.charge(size_bytes)
-            begun.set()
-
-        if self._sending.is_spent:
-            self._sending.when_refilled(begin)
-        else:
-            begin()
-        await begun.wait()
 
     async def wait(self, most_ms: float) -> bool:
         """Return whether ``next`` was granted in time. If not, the client keeps its place in line."""
@@ -63,7 +40,7 @@ class ResponseMemory:
         if not self.next.is_waiting:
             return True
         self.next.release()
-        self.last_bytes = STARVED_BYTES
+        self.last_bytes, self.is_starved = STARVED_BYTES, True
         return False
 
     def finish(self, size_bytes: int) -> None:

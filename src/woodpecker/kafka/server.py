@@ -10,10 +10,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.machine import open_files_limit
 from woodpecker.kafka.acceptor import Acceptor
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
+from woodpecker.kafka.connection_limit import connection_limit
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
@@ -23,14 +25,13 @@ from woodpecker.kafka.stalled_producers import StalledProducers
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.tasks import cancel_and_wait
 
-BACKLOG = 1024
 CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.
 IDLE_MS = 600_000
 IDLE_CHECK_MS = 5_000
-HEALTH_CHECK_MS = 1_000
+HEALTH_CHECK_MS = 250
 STALL_CHECK_MS = 500
 
 _log = logging.getLogger("woodpecker.kafka")
@@ -81,22 +82,14 @@ def _no_address(text: str) -> InvalidRequest:
     )
 
 
-def _claim(server: asyncio.Server) -> None:
-    """Listen without accepting yet. Until a socket listens, another can bind the same address."""
-    for bound in server.sockets:
-        # The loop's own wrapper has no method to listen.
-        with bound.dup() as same:
-            same.listen(BACKLOG)
-
-
 class KafkaServer:
     """Accepts Kafka clients on one event loop. Call ``listen``, ``serve`` and then ``close``."""
 
     def __init__(self, runtime: Runtime, *, tls: ssl.SSLContext | None = None) -> None:
         self._runtime = runtime
         self._tls = tls
-        self._servers: list[asyncio.Server] = []
-        self._accepting = TaskSet(runtime)
+        self._acceptor = Acceptor(runtime, self._accept, self._why_full)
+        self._handshakes: dict[TlsStream, None] = {}
         self._connections: dict[KafkaConnection, None] = {}
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
@@ -116,38 +109,25 @@ class KafkaServer:
             owns_port = listener.port and [one.port for one in listeners].count(listener.port) == 1
             try:
                 if listener.host == "::" and owns_port:
-                    server = await self._bind_both_families(listener)
+                    port = await self._bind_both_families(listener)
                 else:
-                    server = await self._bind(listener, listener.host)
+                    port = await self._acceptor.bind(listener.name, listener.host, listener.port)
             except OSError as error:
                 raise Unavailable(
                     f"cannot listen for Kafka on {listener.host}:{listener.port}: {error.strerror}; "
                     "choose another --kafka HOST:PORT, or --kafka off"
                 ) from error
-            bound.append(replace(listener, port=server.sockets[0].getsockname()[1]))
+            bound.append(replace(listener, port=port))
         return bound
 
-    async def _bind_both_families(self, listener: Listener) -> asyncio.Server:
+    async def _bind_both_families(self, listener: Listener) -> int:
         """Like the other ports, "::" takes IPv4 too, unless another program has that port."""
         try:
-            return await self._bind(listener, None)
+            return await self._acceptor.bind(listener.name, None, listener.port)
         except OSError as error:
-            server = await self._bind(listener, listener.host)
-            _log.warning("Kafka's port %d serves only IPv6: %s", listener.port, error.strerror)
-            return server
-
-    async def _bind(self, listener: Listener, host: str | None) -> asyncio.Server:
-        make = Acceptor(functools.partial(self._accept, listener.name), self._accepting)
-        server = make.server = await asyncio.get_running_loop().create_server(
-            make, host, listener.port, start_serving=False, backlog=BACKLOG
-        )
-        try:
-            _claim(server)
-        except OSError:
-            server.close()
-            raise
-        self._servers.append(server)
-        return server
+            port = await self._acceptor.bind(listener.name, listener.host, listener.port)
+            _log.warning("Kafka's port %d serves only IPv6: %s", port, error.strerror)
+            return port
 
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
@@ -159,13 +139,16 @@ class KafkaServer:
             budget=RequestShares(context.memory, lambda: context.partitions.borrowed_bytes),
             limit_log=context.limit_log,
             connections=self._connections,
+            scheduler=context.scheduler,
+        )
+        self._limit = connection_limit(
+            context.memory.limit_bytes, open_files_limit(), has_tls=self._tls is not None
         )
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
         self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
         self._watching = self._runtime.spawn(self._watch_producers(), "watch Kafka producers")
         self._turning_away = self._runtime.spawn(self._turn_away(), "turn Kafka clients away")
-        for server in self._servers:
-            await server.start_serving()
+        self._acceptor.start(context.scheduler)
 
     def connect(self, listener: str) -> KafkaConnection:
         """Return the protocol for a new connection, to which the caller attaches a transport."""
@@ -175,7 +158,12 @@ class KafkaServer:
         if self._tls is None:
             return self.connect(listener)
         connect = functools.partial(self.connect, listener)
-        return TlsStream(self._tls, connect, self._shared.received)
+        shared = self._shared
+        return TlsStream(self._tls, connect, shared.received, shared.scheduler, self._handshakes)
+
+    def _why_full(self, unattached: int) -> str:
+        count = len(self._connections) + len(self._handshakes) + unattached
+        return self._limit.reason if count >= self._limit.count else ""
 
     def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
         context = replace(self._context, session=session)
@@ -211,12 +199,17 @@ class KafkaServer:
     async def _turn_away(self) -> None:
         """Disconnect all clients while this member has stepped aside [C355].
 
-        They would keep asking it for leaders and coordinators, which it may not know or reach.
+        They would keep asking it for leaders and coordinators, which it may not know or reach. All
+        clients try again if a connection is refused, but franz-go fails its messages if one is
+        accepted and then closed.
         """
         while True:
             await self._runtime.sleep_ms(HEALTH_CHECK_MS)
             if self._context.has_stepped_aside():
+                self._acceptor.refuse()
                 await self._disconnect_all()
+            else:
+                self._acceptor.resume()
 
     async def _watch_producers(self) -> None:
         watch = ProducerWatch()
@@ -246,10 +239,8 @@ class KafkaServer:
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""
-        for server in self._servers:
-            server.close()
-        await asyncio.gather(*self._accepting, return_exceptions=True)
         await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
+        await self._acceptor.close()
         await self._disconnect_all()
 
     async def close(self) -> None:
@@ -262,6 +253,8 @@ class KafkaServer:
             await self._context.share_states.close()
 
     async def _disconnect_all(self) -> None:
+        for stream in list(self._handshakes):
+            stream.abort()
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
             connection.close()

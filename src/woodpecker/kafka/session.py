@@ -9,6 +9,7 @@ from itertools import count
 from typing import Any
 
 from woodpecker.kafka.catch_up import CatchUpPace
+from woodpecker.kafka.empty_answer import EmptyAnswer
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.idle_partitions import IdlePartitions
@@ -61,6 +62,7 @@ class KafkaConnectionState:
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
         idle_partitions: The Fetch responses for partitions that have not changed.
+        empty_answer: The end of a Fetch without records, which a busy server delays.
         read_turns: The connection's turns under the quotas on reading.
         responses: The memory for the records that it fetches.
         share_session: The partitions and locks of a client that belongs to a share group.
@@ -97,6 +99,7 @@ class KafkaConnectionState:
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)
     idle_partitions: IdlePartitions = field(default_factory=IdlePartitions)
+    empty_answer: EmptyAnswer = field(default_factory=EmptyAnswer)
     read_turns: ReadTurns = field(init=False)
     responses: ResponseMemory = field(default_factory=lambda: ResponseMemory(MemoryBudget(), str))
     share_session: ShareSession = field(default_factory=ShareSession)

@@ -13,7 +13,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, cast
 
+from woodpecker.host.sockets import has_hung_up
+from woodpecker.runtime.scheduler import Kind, Scheduler
+
 HANDSHAKE_S = 60.0
+# The answer to a client's hello needs a signature and a key exchange, and the rest much less.
+HELLO_US, FINISH_US = 1_200, 400
+HELLO_MAX_BYTES = 64 << 10
 # OpenSSL's buffer never shrinks, so a large response passes through it in pieces.
 PIECE_BYTES = 256 << 10
 
@@ -24,27 +30,32 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
     Args:
         connect: Returns the protocol inside. It is called once the handshake has succeeded.
         received: A buffer that others may share, because nothing stays in it between calls.
+        unfinished: Contains this stream until its handshake has succeeded or failed.
     """
 
     def __init__(
         self, context: ssl.SSLContext, connect: Callable[[], asyncio.BufferedProtocol],
-        received: memoryview,
+        received: memoryview, scheduler: Scheduler, unfinished: dict[TlsStream, None],
     ) -> None:  # fmt: skip
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._connect = connect
         self._received = received
+        self._scheduler, self._unfinished = scheduler, unfinished
         self._inner: asyncio.BufferedProtocol | None = None
+        self._has_answered = self._is_in_line = False
 
     # --- as the socket's protocol ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._outer = cast("asyncio.Transport", transport)
         self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort)
+        self._unfinished[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._deadline.cancel()
+        self._unfinished.pop(self, None)
         if self._inner is not None:
             self._inner.connection_lost(exc)
             self._inner = None
@@ -54,6 +65,22 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._incoming.write(self._received[:nbytes])
+        if self._has_answered:
+            self._continue()
+        elif self._incoming.pending > HELLO_MAX_BYTES:
+            self.abort()
+        elif not self._is_in_line:
+            self._is_in_line = True
+            self._scheduler.join(Kind.HANDSHAKE, self._answer_hello)
+
+    def _answer_hello(self) -> None:
+        """Begin the handshake. Only this step waits for a turn, so begun ones finish first."""
+        self._is_in_line = False
+        if not (self.is_closing() or has_hung_up(self._outer.get_extra_info("socket"))):
+            self._scheduler.charge(Kind.HANDSHAKE, HELLO_US)
+            self._continue()
+
+    def _continue(self) -> None:
         try:
             self._decrypt(self._inner or self._shake_hands())
         except ssl.SSLWantReadError:
@@ -72,7 +99,9 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _shake_hands(self) -> asyncio.BufferedProtocol:
         self._tls.do_handshake()
+        self._scheduler.charge(Kind.LOGIN, FINISH_US)
         self._deadline.cancel()
+        self._unfinished.pop(self, None)
         self._inner = self._connect()
         self._inner.connection_made(self)
         return self._inner
@@ -95,6 +124,7 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _send(self) -> None:
         if self._outgoing.pending and not self._outer.is_closing():
+            self._has_answered = True
             self._outer.write(self._outgoing.read())
 
     # --- as the transport of the protocol inside ---

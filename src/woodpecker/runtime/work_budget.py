@@ -1,4 +1,4 @@
-"""Limits the CPU work that one reader or connection does in one iteration of the event loop."""
+"""Cuts the long computations of one reader or connection into turns."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import TypeVar
 
+from woodpecker.runtime.scheduler import Account, Kind, Scheduler
+
 T = TypeVar("T")
 
 # The unit of work is the parsing of one small record, so this takes a few milliseconds.
 TURN_WORK = 1_000
+WORK_US = 2
 
 
 class WorkBudget:
@@ -17,11 +20,18 @@ class WorkBudget:
 
     One budget covers all the batches of its owner, because many small ones cost as much as a large
     one. The last step may overdraw it.
+
+    Args:
+        scheduler: That of a server. A spent budget then waits for a turn of this ``kind``.
     """
 
-    __slots__ = ("__weakref__", "_most", "_spent", "_waiting")
+    __slots__ = ("__weakref__", "_account", "_kind", "_most", "_scheduler", "_spent", "_waiting")
 
-    def __init__(self, work: int = TURN_WORK) -> None:
+    def __init__(
+        self, scheduler: Scheduler | None = None, kind: Kind = Kind.LARGE, *, work: int = TURN_WORK
+    ) -> None:
+        self._scheduler, self._kind = scheduler, kind
+        self._account: Account | None = None
         self._most = work
         self._spent = 0
         self._waiting: dict[Callable[[], None], None] = {}
@@ -34,7 +44,7 @@ class WorkBudget:
     def charge(self, work: int) -> None:
         """Count a step that was done."""
         if work and not self._spent:
-            asyncio.get_running_loop().call_soon(self._refill)
+            asyncio.get_running_loop().call_soon(self._end_turn)
         self._spent += work
 
     def when_refilled(self, resume: Callable[[], None]) -> None:
@@ -71,7 +81,17 @@ class WorkBudget:
                 return result
         return None
 
+    def _end_turn(self) -> None:
+        if self._scheduler is None or self._scheduler.has_room or not self.is_spent:
+            self._refill()
+        else:
+            self._account = self._account or Account()
+            self._scheduler.join(self._kind, self._refill, self._account)
+
     def _refill(self) -> None:
+        if self._scheduler is not None:
+            # The next turn will be about as long as this one was.
+            self._scheduler.charge(self._kind, self._spent * WORK_US, self._account)
         self._spent, waiting = 0, self._waiting
         # Those that share a budget take turns, because one that waits again goes to the back.
         try:

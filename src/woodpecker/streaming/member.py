@@ -201,6 +201,7 @@ class Member:
             prove=self._prove,
             reach=self._probe.answer,
             authorizer=self.authorizer,
+            scheduler=None if self.node is None else self.node.scheduler,
         )
 
     def _leads(self) -> bool:

@@ -128,6 +128,7 @@ FIRING = [
     ("JournalFails", trouble("journal")),
     ("JournalFails", {on("a", "logstore_disk_stalled"): between(20, 60, 1)}),
     ("MemoryShort", {on("b", "stream_memory_waiting_clients"): between(20, 60, 3, 0)}),
+    ("ProcessFull", {on("b", "stream_turn_longest_wait_ms", kind="produce"): between(20, 60, 500)}),
     ("IssuerUnreachable", {on("b", "stream_issuer_up"): between(20, 60, 0, 1)}),
     ("LogsNotServed", {on("a", "stream_unassigned_pchannels"): between(20, 60, 1)}),
     ("ProducersWait", {on("a", "stream_rate_state", pchannel="p0"): between(20, 60, 2)}),

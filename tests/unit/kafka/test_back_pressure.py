@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
@@ -12,6 +13,7 @@ from woodpecker.kafka import connection
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.runtime import scheduler
 from woodpecker.segments.object.writer import ObjectSegmentWriter
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -116,6 +118,8 @@ async def test_a_flood_leaves_room_in_the_queue_for_native_producers(monkeypatch
 
 
 def requests_until_paused(monkeypatch, client, request):
+    # All requests arrive in one iteration here, whose time must not be what pauses the reading.
+    monkeypatch.setattr(scheduler, "ITERATION_US", math.inf)
     paused = []
     monkeypatch.setattr(client, "pause_reading", lambda: paused.append(True))
     for count in range(1, 5_000):

@@ -7,13 +7,14 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.kafka import connection, turns
+from woodpecker.kafka import connection
 from woodpecker.kafka.produce_calls import OVERHEAD_BYTES
+from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.testing.virtual import on_virtual_time
 
 FLOOD = 900
-A_TURN = connection.TURN_BYTES // OVERHEAD_BYTES
+A_TURN = connection.TURN_US // (BATCH_US + (OVERHEAD_BYTES >> PRODUCED_SHIFT)) + 1
 
 
 async def producers(service, count, settings=None):
@@ -78,6 +79,6 @@ async def test_floods_share_the_server_equally_and_in_bounded_steps():
         for _ in range(10):
             before = fold.next_seq
             await asyncio.sleep(0)
-            assert fold.next_seq - before <= turns.TURNS_AT_ONCE * A_TURN
+            assert fold.next_seq - before <= A_TURN
         ends = [(await offsets(client, FLOOD))[-1] for client in clients]
         assert max(ends) - min(ends) <= len(clients) * A_TURN

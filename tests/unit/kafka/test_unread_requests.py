@@ -20,6 +20,7 @@ from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="it needs Linux's sockets")
@@ -103,7 +104,7 @@ async def connected(tls):
     address = listener.getsockname()
     accept = partial(KafkaConnection, shared, "")
     if tls[0]:
-        accept = partial(TlsStream, tls[0], accept, shared.received)
+        accept = partial(TlsStream, tls[0], accept, shared.received, shared.scheduler, {})
     server = await asyncio.get_running_loop().create_server(accept, sock=listener)
 
     def connect():
@@ -161,7 +162,8 @@ async def test_a_large_response_arrives_whole(tls, monkeypatch):
 @pytest.mark.parametrize("sent", [b"", UNACKNOWLEDGED], ids=["nothing", "plain text"])
 async def test_a_client_that_does_not_shake_hands_is_disconnected(contexts, sent, monkeypatch):
     monkeypatch.setattr(tls_stream, "HANDSHAKE_S", PATIENCE_S * 2 if sent else 0.01)
-    accept = partial(TlsStream, contexts[0], pytest.fail, memoryview(bytearray(10_000)))
+    received = memoryview(bytearray(10_000))
+    accept = partial(TlsStream, contexts[0], pytest.fail, received, Scheduler(), {})
     async with await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0) as server:
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         writer.write(sent)

@@ -21,7 +21,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from woodpecker.codec.kafka_records import head_with
-from woodpecker.kafka.api.login import check, within_session
+from woodpecker.kafka.api.login import check, is_admitted, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
@@ -38,6 +38,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.tables import encode, packer
 from woodpecker.kafka.wire.varints import NO_TAGS, varint
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.access.permissions import Action
 
@@ -49,6 +50,7 @@ FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 # very many therefore gets larger and rarer responses, of up to this part of a second's quota.
 LAGGING_PARTITION_BYTES, LARGEST_TURN_S = 16 << 10, 0.25
 THROTTLE_MAX_MS = 1_000
+RESUME_US = 100  # the cost of reading what has ended a wait, and of responding
 _PATCHED = 16
 _DATA = attrgetter("data")
 _NO_RESPONSES: Mapping[bytes, bytes] = {}
@@ -122,8 +124,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
         return FetchResponse(error_code=refusal.reason, responses=())
     poll = _FetchPoll(context, request)
     memory = context.session.responses
-    if memory.last_bytes:
-        await memory.take_turn()
+    memory.last_bytes, memory.is_starved = 0, False
     try:
         responses: Any = await poll.run(asked)
     except BaseException:
@@ -242,16 +243,35 @@ class _FetchPoll:
             if (left_ms := self._deadline_ms - context.runtime.monotonic_ms()) <= 0:
                 break
             if not cache.changed.is_set:
-                loop = asyncio.get_running_loop()
-                timer = loop.call_later(left_ms / 1000, self._time_out)
-                try:
-                    if session.responses.next.size_bytes:
-                        await self._wait_with_memory(cache.changed.next(loop))
-                    else:
-                        await cache.changed.next(loop)
-                finally:
-                    timer.cancel()
+                await self._wait(left_ms)
+                # A busy server may have let it wait beyond the end of its token.
+                if session.principal is not None and not is_admitted(context):
+                    break
         return self._respond(asked.encoded, idle, topics)
+
+    async def _wait(self, left_ms: float) -> None:
+        """Wait for a change or the end of the client's wait, and then for a turn."""
+        session, scheduler = self._context.session, self._context.scheduler
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(left_ms / 1000, self._on_deadline)
+        try:
+            if session.responses.next.size_bytes:
+                await self._wait_with_memory(self._cache.changed.next(loop))
+            else:
+                await self._cache.changed.next(loop)
+        finally:
+            timer.cancel()
+            session.empty_answer.cancel()
+        # One batch can wake thousands of consumers.
+        if not self._is_due:
+            await scheduler.turn(Kind.FOLLOW, RESUME_US)
+
+    def _on_deadline(self) -> None:
+        session = self._context.session
+        if self._size:
+            self._time_out()
+        else:
+            session.empty_answer.when_due(self._context.scheduler, session.version, self._time_out)
 
     async def _wait_with_memory(self, change: asyncio.Future[None]) -> None:
         """Keep only what the records need, and respond early if others wait for that [C542]."""

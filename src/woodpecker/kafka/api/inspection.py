@@ -26,6 +26,7 @@ from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.topic_settings import BEFORE_MS
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.runtime.work_budget import WorkBudget
 
 NO_TIME = -1
@@ -45,10 +46,10 @@ class FaultyRecords(KafkaRefusal):
 class Inspector:
     """Checks the records of one connection's batches, a bounded amount in each turn."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, scheduler: Scheduler | None = None) -> None:
         self._runtime = runtime
-        self._work = WorkBudget()
-        self._naming = WorkBudget(3 * RECORD_ERRORS_MAX_COUNT)
+        self._work = WorkBudget(scheduler)
+        self._naming = WorkBudget(work=3 * RECORD_ERRORS_MAX_COUNT)
         # A kind is a codec, and whether there are several records, which some faults need.
         self._sound_kinds: set[tuple[int, bool]] = set()
         self._is_faulty = False

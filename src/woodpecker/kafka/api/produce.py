@@ -88,7 +88,7 @@ class ProduceHandler:
         self._early = context.session.early
         self._current = context.partitions.current.get
         self._slowed = context.partitions.slowed
-        self._inspector = Inspector(context.runtime)
+        self._inspector = Inspector(context.runtime, context.scheduler)
         # The client may write to these topics, for as long as the rules and its login stay the same.
         self._permitted: set[str] = set()
         self._rules: object = None

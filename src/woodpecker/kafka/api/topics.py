@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from typing import Any
 
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.broker_configs import default_retention
@@ -62,6 +64,8 @@ INTERNAL = frozenset(
     {"__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"}
 )
 
+_Show = Callable[[Topic], MetadataTopicResponse]
+
 _log = logging.getLogger("woodpecker.kafka")
 
 
@@ -72,17 +76,15 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
     """Describe brokers and topics, creating missing topics if client and settings allow it."""
     brokers = await context.brokers.all(context.session.listener)
     placement = Placement(brokers)
+    show = partial(_encoded, context, placement)
     if request.topics is None:
-        known = await _all(context)
-        topics = [_shown(context, topic, placement) for topic in known]
+        topics = [*map(show, await _all(context))]
     else:
         # Some clients send an empty name beside an id, instead of none.
         ids = [one.topic_id for one in request.topics if one.topic_id != NO_UUID]
         names = list(dict.fromkeys(t.name or "" for t in request.topics if t.topic_id == NO_UUID))
-        topics = await _named(
-            context, names, placement, may_create=request.allow_auto_topic_creation
-        )
-        topics += await _identified(context, ids, placement) if ids else []
+        topics = await _named(context, names, show, may_create=request.allow_auto_topic_creation)
+        topics += await _identified(context, ids, show) if ids else []
     response = MetadataResponse(
         brokers=[_broker(broker) for broker in brokers],
         cluster_id=context.brokers.cluster_id,
@@ -107,13 +109,13 @@ async def describe_partitions(
     if cursor.partition_index < 0 or (names and cursor.topic_name not in names):
         refused = [DescribedTopic(name=name, error_code=Error.INVALID_REQUEST) for name in names]
         return DescribePartitionsResponse(topics=refused)
-    placement = Placement(await context.brokers.all(context.session.listener))
+    show = partial(_shown, context, Placement(await context.brokers.all(context.session.listener)))
     room = max(1, min(request.response_partition_limit, PAGE_PARTITIONS))
     names = names or sorted(topic.name for topic in await _all(context))
     names = [name for name in names if name >= cursor.topic_name]
     page: list[DescribedTopic] = []
     # Each topic takes at least one place, so the name after these is the latest possible cursor.
-    for topic in await _named(context, names[: room + 1], placement, may_create=False):
+    for topic in await _named(context, names[: room + 1], show, may_create=False):
         name = topic.name or ""
         first = cursor.partition_index if name == cursor.topic_name else 0
         partitions = topic.partitions[first:]
@@ -161,13 +163,13 @@ async def _all(context: RequestContext) -> Sequence[Topic]:
 
 
 async def _named(
-    context: RequestContext, names: list[str], placement: Placement, *, may_create: bool
+    context: RequestContext, names: list[str], show: _Show, *, may_create: bool
 ) -> list[MetadataTopicResponse]:
     try:
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except KafkaRefusal as error:
         return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
-    shown = {name: _shown(context, topic, placement) for name, topic in found.items()}
+    shown = {name: show(topic) for name, topic in found.items()}
     missing = [name for name in names if name not in found]
 
     async def look(name: str) -> MetadataTopicResponse:
@@ -180,7 +182,7 @@ async def _named(
         ):
             code = denied
         elif may_create and context.settings.auto_create and name not in INTERNAL:
-            return await _made(context, name, placement)
+            return await _made(context, name, show)
         return MetadataTopicResponse(name=name, error_code=code)
 
     shown.update(zip(missing, await in_waves(look, missing, TOPICS_AT_ONCE), strict=True))
@@ -188,7 +190,7 @@ async def _named(
 
 
 async def _identified(
-    context: RequestContext, ids: Sequence[bytes], placement: Placement
+    context: RequestContext, ids: Sequence[bytes], show: _Show
 ) -> list[MetadataTopicResponse]:
     """Describe topics by id. An id is unknown only according to stored metadata [C82]."""
     vcids = {vcid_in(context.brokers.cluster_id, one) for one in ids} - {FOREIGN}
@@ -199,7 +201,7 @@ async def _identified(
         found = await context.topics.find(names)
     except KafkaRefusal as refused:
         error = refused.reason
-    shown = {one.topic_id: one for one in (_shown(context, topic, placement) for topic in found)}
+    shown = {one.topic_id: one for one in map(show, found)}
     no_name = None if context.session.version >= NULL_NAME_VERSION else ""
     return [
         shown.get(one) or MetadataTopicResponse(name=no_name, topic_id=one, error_code=error)
@@ -207,11 +209,11 @@ async def _identified(
     ]
 
 
-async def _made(context: RequestContext, name: str, placement: Placement) -> MetadataTopicResponse:
+async def _made(context: RequestContext, name: str, show: _Show) -> MetadataTopicResponse:
     """Create a topic automatically. Another client may have created it first."""
     try:
         made = await context.topics.create(name, context.settings.partitions, {})
-        return _shown(context, made, placement)
+        return show(made)
     except KafkaRefusal as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
         # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
@@ -220,7 +222,26 @@ async def _made(context: RequestContext, name: str, placement: Placement) -> Met
         return MetadataTopicResponse(name=name, error_code=code)
 
 
-def _shown(context: RequestContext, topic: Topic, placement: Placement) -> MetadataTopicResponse:
+def _shown(context: RequestContext, placement: Placement, topic: Topic) -> MetadataTopicResponse:
+    return _with_partitions(context, topic, _partitions(topic, placement))
+
+
+def _encoded(context: RequestContext, placement: Placement, topic: Topic) -> MetadataTopicResponse:
+    """Return what ``_shown`` does, with the partitions encoded for the present request."""
+    describe = partial(_partitions, topic, placement)
+    version = context.session.version
+    encoded: Any = context.encoded_topics.partitions(topic, version, placement.key, describe)
+    return _with_partitions(context, topic, encoded)
+
+
+def _with_partitions(
+    context: RequestContext, topic: Topic, partitions: Sequence[MetadataPartition]
+) -> MetadataTopicResponse:
+    identity = topic_id(context.brokers.cluster_id, topic.partitions[0].vcid)
+    return MetadataTopicResponse(name=topic.name, topic_id=identity, partitions=partitions)
+
+
+def _partitions(topic: Topic, placement: Placement) -> list[MetadataPartition]:
     partitions = []
     for partition in topic.partitions:
         leader = placement.numbers.get(partition.leader, -1)
@@ -235,8 +256,7 @@ def _shown(context: RequestContext, topic: Topic, placement: Placement) -> Metad
                 isr_nodes=() if leader < 0 else replicas,
             )
         )
-    identity = topic_id(context.brokers.cluster_id, topic.partitions[0].vcid)
-    return MetadataTopicResponse(name=topic.name, topic_id=identity, partitions=partitions)
+    return partitions
 
 
 # ------------------------------------------------------------------------------- administration

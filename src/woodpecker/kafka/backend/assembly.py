@@ -60,6 +60,7 @@ def start_backend(
         authorizer=member.authorizer,
         access=member.access,
         memory=node.memory,
+        scheduler=node.scheduler,
         quotas=node.quotas,
         report_producers=node.report_producers,
         since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,

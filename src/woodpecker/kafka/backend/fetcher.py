@@ -245,7 +245,8 @@ class BatchFetcher:
             text = f"{len(whole.messages)} messages at {where}, counted are {count}"
             raise Corrupt(text, where=where)
         epoch = self._epoch_base + column.term
-        data = await WorkBudget().run(packing(whole.messages, column.offset, whole.ticks, epoch))
+        budget = WorkBudget(self._leader.context.scheduler)
+        data = await budget.run(packing(whole.messages, column.offset, whole.ticks, epoch))
         return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
     async def _from_entry(self, entry: Entry) -> StoredBatch:
@@ -255,7 +256,7 @@ class BatchFetcher:
         else:
             whole = whole_of_entry(entry)
             steps = packing(whole.messages, entry.offset, whole.ticks, epoch, entry.indexes)
-            data = await WorkBudget().run(steps)
+            data = await WorkBudget(self._leader.context.scheduler).run(steps)
         return StoredBatch(
             base_offset=entry.offset, leader_epoch=epoch, count=entry.span, data=data
         )

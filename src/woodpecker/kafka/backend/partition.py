@@ -359,7 +359,7 @@ class LedPartition:
     ) -> TimedOffset | None:
         leader = self._leader
         reader = OffsetReader(leader, self.vcid, start, end, committed=committed)
-        budget = WorkBudget()
+        budget = WorkBudget(leader.context.scheduler)
         while reader.next < end:
             for numbered in await reader.read(time_ms=time_ms):
                 if _newest_ms(numbered) < time_ms:

@@ -72,6 +72,7 @@ class Api:
         return self.last_at(0) if self.last_at(0) >= self.first else self.last
 
 
+METADATA = 3
 API_VERSIONS = 18
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import struct
 from collections.abc import Callable
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from msgspec import Struct
 
 from woodpecker.kafka.wire.apis import API_VERSIONS, APIS, REFUSED, Api
+from woodpecker.kafka.wire.encoded import Encoded
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
 from woodpecker.kafka.wire.tables import Malformed, Part, encode, reader, writer
@@ -126,16 +128,17 @@ def versions_offered(request: Request, level: int = LEVEL) -> ApiVersionsRespons
 
     An unknown version is answered in version 0 (KIP-511).
     """
-    ranges = [
-        ApiRange(
-            api_key=api.key,
-            min_version=api.first if api.offered is None else api.offered,
-            max_version=api.last_at(level),
-        )
-        for api in (APIS | REFUSED).values()
-        if api.last_at(level) >= api.first
-    ]
-    unknown = request.version < 0
-    return ApiVersionsResponse(
-        error_code=Error.UNSUPPORTED_VERSION if unknown else Error.NONE, api_keys=ranges
-    )
+    error = Error.UNSUPPORTED_VERSION if request.version < 0 else Error.NONE
+    ranges: Any = _encoded_ranges(level, max(request.version, 0))
+    return ApiVersionsResponse(error_code=error, api_keys=ranges)
+
+
+@functools.cache
+def _encoded_ranges(level: int, version: int) -> Encoded:
+    is_flexible, parts = version >= APIS[API_VERSIONS].flexible_from, list[Part]()
+    offered = [api for api in (APIS | REFUSED).values() if api.last_at(level) >= api.first]
+    for api in offered:
+        first = api.first if api.offered is None else api.offered
+        one = ApiRange(api_key=api.key, min_version=first, max_version=api.last_at(level))
+        parts += encode(one, version, is_flexible=is_flexible)
+    return Encoded(len(offered), (b"".join(parts),))

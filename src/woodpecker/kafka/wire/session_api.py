@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated
 
-from woodpecker.kafka.wire.tables import Blob, Int16, Int32, Int64, Text, message, since
+from woodpecker.kafka.wire.tables import (
+    STAYS_ENCODED,
+    Blob,
+    Int16,
+    Int32,
+    Int64,
+    Text,
+    message,
+    since,
+)
 
 
 @message
@@ -23,7 +33,7 @@ class ApiRange:
 @message
 class ApiVersionsResponse:
     error_code: Int16 = 0
-    api_keys: Sequence[ApiRange]
+    api_keys: Annotated[Sequence[ApiRange], STAYS_ENCODED]
     throttle_time_ms: Int32 = since(1, default=0)
 
 

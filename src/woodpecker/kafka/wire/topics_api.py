@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated
 
 from woodpecker.kafka.wire.tables import (
     NO_UUID,
+    STAYS_ENCODED,
     Bool,
     Int8,
     Int16,
@@ -58,7 +60,7 @@ class MetadataTopicResponse:
     name: Text | None  # None only from version 12 on
     topic_id: Uuid = since(10, default=NO_UUID)
     is_internal: Bool = since(1, default=False)
-    partitions: Sequence[MetadataPartition] = ()
+    partitions: Annotated[Sequence[MetadataPartition], STAYS_ENCODED] = ()
     topic_authorized_operations: Int32 = since(8, default=NOT_ASKED)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.tokens import Verdict
@@ -46,6 +47,16 @@ DOWN, BLOCKED = "member_down", "dead_letters_blocked"
 TOKEN_CHECKS, ISSUER_UP = "token_checks_total", "issuer_up"
 BUDGET, BUDGET_HELD = "memory_budget_bytes", "memory_held_bytes"
 BUDGET_WAITING, BUDGET_RECLAIMS = "memory_waiting_clients", "memory_reclaims_total"
+# The names and help texts of the metrics of the scheduler's queues.
+TURN_COUNTERS = {
+    "turn_work_ms_total": "estimated time of the work that was started, by kind",
+    "turn_waits_total": "turns that had to wait, by kind",
+    "turn_wait_ms_total": "the sum of those waits, by kind",
+}
+TURN_GAUGES = {
+    "turns_waiting": "clients that wait for a turn, by kind",
+    "turn_longest_wait_ms": "how long the oldest of them has waited, by kind",
+}
 ASSIGNMENTS = "pchannels that this node has been given, by what it does with them"
 
 
@@ -105,6 +116,24 @@ def _memory_metrics(memory: MemoryBudget) -> list[Metric]:
     return [limit, held, waiting, reclaims]
 
 
+def _turn_metrics(scheduler: Scheduler) -> list[Metric]:
+    work, waits, waited = (
+        CounterMetricFamily(PREFIX + name, meaning, labels=("kind",))
+        for name, meaning in TURN_COUNTERS.items()
+    )
+    waiting, longest = (
+        GaugeMetricFamily(PREFIX + name, meaning, labels=("kind",))
+        for name, meaning in TURN_GAUGES.items()
+    )
+    for kind, queue in scheduler.queues.items():
+        work.add_metric([kind], queue.work_us / 1000)
+        waits.add_metric([kind], queue.waits)
+        waited.add_metric([kind], queue.waited_s * 1000)
+        waiting.add_metric([kind], len(queue.turns))
+        longest.add_metric([kind], queue.longest_wait_s() * 1000)
+    return [work, waits, waited, waiting, longest]
+
+
 class StreamCollector(Collector):
     """Turns one status snapshot into Prometheus metrics, for a single scrape."""
 
@@ -114,6 +143,7 @@ class StreamCollector(Collector):
         node, coordinator = member and member.node, member and member.coordinator
         self._blocked = node.dead_letters.blocked() if node else 0
         self._memory = _memory_metrics(node.memory) if node else []
+        self._turns = _turn_metrics(node.scheduler) if node else []
         term = coordinator and coordinator.leadership
         self._down = _down_by_name(term) if term else {}
         verifier = member and member.authorizer.verifier
@@ -132,6 +162,7 @@ class StreamCollector(Collector):
         yield down
         yield from self._tokens
         yield from self._memory
+        yield from self._turns
         if "node" not in self._status:
             return
         meaning = "rejected messages that cannot be sent to their dead-letter channel"

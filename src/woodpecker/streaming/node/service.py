@@ -14,6 +14,7 @@ from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
@@ -156,7 +157,7 @@ class StreamingNode:
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._mirrored_groups = GroupRequests()
-        self._children = Children(dialer, routing)
+        self._children, self.scheduler = Children(dialer, routing), Scheduler()
         self._session = self._new_session(records, runtime, settings)
         authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
         self._context = NodeContext(
@@ -173,7 +174,8 @@ class StreamingNode:
             incarnation=self._session.incarnation,
             authorizer=authorizer,
             quotas=Quotas(authorizer, runtime, self.catalog, observer, settings.metrics_limit),
-            archive_budget=ArchiveBudget(settings),
+            archive_budget=ArchiveBudget(settings, self.scheduler),
+            scheduler=self.scheduler,
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import ask_as, members_only
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -24,6 +25,8 @@ from woodpecker.streaming.requests import Prove, Proven, Reach, Reached, Request
 
 Reply = TypeVar("Reply")
 Serve = Callable[[Stream[Any, Any]], Awaitable[None]]
+
+REQUEST_US = 500  # what a unary call takes on the event loop
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -46,6 +49,8 @@ class Services:
         prove: proves which store the process uses.
         reach: reports which other members it can reach.
         authorizer: checks the callers' permissions. With None, everyone may do everything.
+        scheduler: gives turns to the requests for the handler. The others keep the cluster running,
+            and never wait.
     """
 
     handler: HandlerServer | None = None
@@ -54,6 +59,7 @@ class Services:
     prove: Callable[[], Awaitable[Proven]] | None = None
     reach: Callable[[Reach], Awaitable[Reached]] | None = None
     authorizer: Authorizer | None = None
+    scheduler: Scheduler | None = None
 
     def stream(self, kind: StreamKind) -> Serve:
         """Return the handler for streams of this kind. Raises: Refused(INVALID): there is none."""
@@ -92,6 +98,8 @@ class Services:
             if self.reach is not None and isinstance(request, Reach):
                 return await self.reach(request)  # type: ignore[return-value]
             if self.handler is not None and kind in HANDLER_REQUESTS:
+                if self.scheduler is not None:
+                    await self.scheduler.turn(Kind.OTHER, REQUEST_US)
                 return await self.handler.handle(request)
             if self.manager is not None and kind in MANAGER_REQUESTS:
                 return await self.manager.manage(request)

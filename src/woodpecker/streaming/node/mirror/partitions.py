@@ -61,7 +61,7 @@ class PartitionRequests:
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
         self._until_ms = leader.runtime.monotonic_ms() + PATIENCE_MS
         self._has_written = False
-        self._work = WorkBudget()
+        self._work = WorkBudget(leader.context.scheduler)
 
     async def answer(self, request: PartitionRequest) -> MirroredPartitions | Done:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""

@@ -54,7 +54,7 @@ async def read_letters(leader: PchannelLeader, queue: Queue) -> Letters:
     """
     source = await source_of(leader, queue.vcid, queue.name)
     found = Letters(generation=queue.generation, letters=[], offsets=[], expired=[])
-    size_bytes, last_read, budget = 0, None, WorkBudget()
+    size_bytes, last_read, budget = 0, None, WorkBudget(leader.context.scheduler)
     for first, end, why in queue.rejected()[:ROUND_READS]:
         handouts, reached = await queue.read(first, end, last_read)
         count = len(found.letters)

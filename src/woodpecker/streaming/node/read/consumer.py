@@ -27,6 +27,7 @@ from msgspec import structs
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
@@ -55,6 +56,7 @@ from woodpecker.streaming.node.serving import Serving
 
 # A consumer pauses reading the log while this much is waiting in its stream's outbox.
 OUTBOX_BYTES = 1 << 20
+RUN_US = 1_000  # the cost of sending a run of the log, or a block of the archive
 _DECIDED = (Visibility.COMMITTED, Visibility.ABORTED)
 
 
@@ -553,6 +555,7 @@ class ServedConsumer:
                 self._memory.release()
             while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
+                await self._serving.listeners.scheduler.turn(Kind.CATCH_UP, RUN_US)
                 await self._wait_to_read()
                 if reader.is_in_archive:
                     await self._send_block()

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 from weakref import WeakValueDictionary
 
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.core.read.tail_buffer import Slot
@@ -30,9 +31,11 @@ class TailListeners:
 
     Attributes:
         by_vcid, watchers: those of each channel that has any. Do not change them.
+        scheduler: gives turns to the consumers that have fallen behind.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler | None = None) -> None:
+        self.scheduler = scheduler or Scheduler()
         self.by_vcid: dict[int, dict[int, TailListener]] = {}
         self.watchers: dict[int, dict[int, Callable[[], None]]] = {}
         self._joined = 0
@@ -40,7 +43,7 @@ class TailListeners:
 
     def work_of(self, vcid: int) -> WorkBudget:
         """Return the budget that a channel's consumers share, because one batch wakes them all."""
-        return self._work.setdefault(vcid, WorkBudget())
+        return self._work.setdefault(vcid, WorkBudget(self.scheduler, Kind.FOLLOW))
 
     def watch(self, vcid: int, on_change: Callable[[], None]) -> Callable[[], None]:
         """Register a watcher, and return a function that unregisters it."""

@@ -10,6 +10,7 @@ from msgspec import structs
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.scheduler import Account, Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
@@ -57,6 +58,8 @@ from woodpecker.streaming.ports import Stream
 CREDIT_BYTES = 16 << 20
 LATER_MS = 100
 PRODUCER_MAX_CHARS = 200
+# A batch takes about this long on the event loop, and a microsecond more for so many bytes.
+BATCH_US, BYTES_PER_US = 60, 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +90,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
-        self._work = WorkBudget()
+        self._scheduler, self._account = leader.context.scheduler, Account()
+        self._work = WorkBudget(self._scheduler)
         self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
 
@@ -155,6 +159,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         leader = self._leader
         if (
             type(frame) is not frames.Batch
+            or not self._scheduler.has_room
             or self._unanswered_bytes > CREDIT_BYTES
             or self._outbox.size_bytes >= CREDIT_BYTES
             or self._channel_authorizer.problem(Action.WRITE, leader.sequencer.fold, frame.vcid)
@@ -163,12 +168,14 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         prepared, now = prepare(frame.messages, leader.settings), leader.sequencer.read_clock()
         if prepared is None or not leader.has_room(prepared.cost_bytes, now):
             return False
+        self._scheduler.charge(Kind.PRODUCE, _cost_us(prepared), self._account)
         self._batch(frame, prepared, now, None)
         return True
 
     async def _batch_after_waits(self, batch: frames.Batch) -> None:
         leader, authorizer = self._leader, self._channel_authorizer
         prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
+        await self._scheduler.turn(Kind.PRODUCE, _cost_us(prepared), self._account)
         fold = leader.sequencer.fold
         if authorizer.is_undecided(Action.WRITE, fold, batch.vcid):
             await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
@@ -475,6 +482,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         txn = open_txn(fold, session.producer, frame.txn_number)
         if txn is not None and fold.open[txn].epoch == session.epoch:
             self._leader.timers.touch(txn)
+
+
+def _cost_us(prepared: Prepared) -> int:
+    return BATCH_US + prepared.cost_bytes // BYTES_PER_US
 
 
 def _asked(batch: frames.Batch, session: _Session, count: int, size: int, type_: str) -> Asked:

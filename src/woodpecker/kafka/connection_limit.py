@@ -1,0 +1,31 @@
+"""Decides how many connections of Kafka's clients one process takes [C682]."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+CONNECTION_BYTES, TLS_CONNECTION_BYTES = 16 << 10, 48 << 10
+# Connections use the memory that is left beside the budget, which is two thirds of its size.
+BUDGET_SHARE = 0.5
+# The store, the other members and native clients need descriptors too.
+SPARED_SHARE, SPARED_MOST = 0.25, 2_000
+
+
+class ConnectionLimit(NamedTuple):
+    """The number of connections, and what to tell the operator once it is reached."""
+
+    count: int
+    reason: str
+
+
+def connection_limit(budget_bytes: int, open_files: int, *, has_tls: bool) -> ConnectionLimit:
+    """Return the limit of a process with this budget of memory and this limit on open files."""
+    each_bytes = TLS_CONNECTION_BYTES if has_tls else CONNECTION_BYTES
+    by_memory = int(budget_bytes * BUDGET_SHARE) // each_bytes
+    by_files = open_files - min(int(open_files * SPARED_SHARE), SPARED_MOST)
+    if by_files < by_memory:
+        remedy = f"of its {open_files} open files. Raise that limit (ulimit -n), or add members"
+    else:
+        remedy = "of its memory. Give it more, or add members"
+    count = min(by_files, by_memory)
+    return ConnectionLimit(count, f"this process holds {count} connections, the limit {remedy}")

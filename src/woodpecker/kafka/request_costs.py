@@ -1,0 +1,40 @@
+"""Tells the scheduler the kind of each Kafka request, and estimates its time on the event loop."""
+
+from __future__ import annotations
+
+from woodpecker.kafka.frame_reader import Call
+from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.runtime.scheduler import Kind
+
+REQUEST_US = 150  # of a small request that needs a task
+BATCH_US = 25
+# Shifts that turn a size into microseconds. Other requests have many more fields than Produce.
+PRODUCED_SHIFT, FETCHED_SHIFT, DECODED_SHIFT = 8, 10, 3
+
+_NAMES = {
+    Kind.LOGIN: ("ApiVersions", "SaslHandshake", "SaslAuthenticate"),
+    Kind.METADATA: ("Metadata", "FindCoordinator", "ListOffsets", "OffsetForLeaderEpoch"),
+    Kind.HEARTBEAT: ("Heartbeat", "ConsumerGroupHeartbeat", "ShareGroupHeartbeat"),
+    Kind.GROUP: ("JoinGroup", "SyncGroup", "LeaveGroup", "OffsetFetch"),
+    Kind.COMMIT: ("OffsetCommit", "ShareAcknowledge"),
+    Kind.TRANSACTION: (
+        "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn",
+    ),
+    Kind.FOLLOW: ("Fetch", "ShareFetch"),
+}  # fmt: skip
+KINDS = {name: kind for kind, names in _NAMES.items() for name in names}
+
+
+def kind_of(call: Call, session: KafkaConnectionState) -> Kind:
+    """Return the queue of a request. A Fetch is taken to be like the previous one."""
+    kind = KINDS.get(call.request.api.name, Kind.OTHER)
+    if kind is Kind.FOLLOW and (session.pace.is_behind or session.responses.is_starved):
+        return Kind.CATCH_UP
+    return kind
+
+
+def cost_us(call: Call, session: KafkaConnectionState) -> int:
+    """Return the cost of a request. That of a Fetch lies in its response."""
+    if call.request.api.name == "Fetch":
+        return REQUEST_US + (session.responses.last_bytes >> FETCHED_SHIFT)
+    return REQUEST_US + (call.sent_bytes >> DECODED_SHIFT)

@@ -1,0 +1,197 @@
+"""Keeps the iterations of a server's event loop short, and divides their time among its clients.
+
+Work that needs many iterations, such as opening a log or renewing a lease, would starve if each
+iteration served every client that is ready. So clients' work starts only while the iteration has
+time left, and otherwise waits in the queue of its kind. The member's own work never comes here.
+
+Costs are estimates from counts, so that a simulation is repeatable. A turn only starts work and holds
+nothing, so whoever waits for one with memory or a lock cannot cause a deadlock [C680].
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from enum import StrEnum
+from heapq import heappop, heappush
+from itertools import count
+from operator import attrgetter
+
+ITERATION_US = 2_000
+# Even a turn that finds its client gone takes some time.
+LEAST_TURN_US = 5
+# After this wait, an empty answer gets the share of ordinary work. Clients allow at least 10 s.
+EMPTY_PATIENCE_S = 3.0
+
+
+class Kind(StrEnum):
+    """The kinds of work, each of which has a queue. The values are the labels of the metrics."""
+
+    CONNECT = "connect"  # accepting a connection
+    HANDSHAKE = "handshake"  # the first and costly step of TLS
+    LOGIN = "login"  # what remains until a new connection is of use
+    METADATA = "metadata"
+    HEARTBEAT = "heartbeat"
+    GROUP = "group"  # joining, leaving and finding the offsets
+    COMMIT = "commit"
+    TRANSACTION = "transaction"
+    PRODUCE = "produce"
+    FOLLOW = "follow"  # reading recent messages
+    CATCH_UP = "catch_up"
+    EMPTY_ANSWER = "empty_answer"  # answering a consumer for whom nothing has come
+    LARGE = "large"  # the further steps of a request that needs several
+    OTHER = "other"
+    BACKGROUND = "background"  # archiving, which also limits its own share
+
+
+# While several kinds wait, they get time in proportion to these weights, or else to 1. A consumer
+# that falls out of the cache, a lost session and an abandoned login each cause more work later.
+WEIGHTS = {
+    Kind.LOGIN: 4.0,
+    Kind.HEARTBEAT: 4.0,
+    Kind.FOLLOW: 4.0,
+    Kind.BACKGROUND: 8.0,
+    Kind.EMPTY_ANSWER: 0.125,
+}
+
+
+class Account:
+    """Remembers a client's last turn, so that the clients of a queue get equal time.
+
+    This is weighted fair queueing: the turn that would end first if all ran side by side goes next.
+    It is taken to be as long as the last one.
+    """
+
+    __slots__ = ("cost_us", "kind", "start_us")
+
+    def __init__(self) -> None:
+        self.kind: Kind | None = None
+        self.start_us, self.cost_us = 0.0, 0
+
+
+class Queue:
+    """The turns of one kind that wait, and what that kind has had so far.
+
+    Attributes:
+        work_us: The estimated cost of all its work, including what started at once.
+        waits, waited_s: The number of turns that had to wait, and the sum of their waits.
+        used_us: Its time in turns, divided by its weight. The queue with the least goes next.
+        round_us: The time that a client would have had if it had always been waiting here.
+        start_us: Where on that scale the present turn begins. Between turns, it is ``round_us``.
+    """
+
+    __slots__ = (
+        "round_us",
+        "start_us",
+        "turns",
+        "used_us",
+        "waited_s",
+        "waits",
+        "weight",
+        "work_us",
+    )
+
+    def __init__(self, kind: Kind) -> None:
+        self.weight = WEIGHTS.get(kind, 1.0)
+        self.turns: list[tuple[float, int, float, float, Callable[[], None]]] = []
+        self.work_us = self.waits = 0
+        self.used_us = self.round_us = self.start_us = self.waited_s = 0.0
+
+    def longest_wait_s(self) -> float:
+        """Return how long the oldest turn has waited. Call this on the event loop, and rarely."""
+        if not self.turns:
+            return 0.0
+        return asyncio.get_running_loop().time() - min(turn[2] for turn in self.turns)
+
+
+_USED = attrgetter("used_us")
+
+
+class Scheduler:
+    """Starts the work of one server's clients on its event loop.
+
+    A client waits for only one turn at a time, so the number of clients bounds the queues.
+
+    Attributes:
+        has_room: Whether work may start at once. Whoever starts any must ``charge`` it.
+    """
+
+    def __init__(self) -> None:
+        self.has_room = True
+        self.queues = {kind: Queue(kind) for kind in Kind}
+        self._waiting: list[Queue] = []
+        self._numbers = count()
+        self._least_us = 0.0
+        # This grows across iterations until it is full, so a quiet server rarely has to reset it.
+        self._spent_us = 0
+
+    def charge(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
+        """Count work that starts now."""
+        queue = self.queues[kind]
+        queue.work_us += cost_us
+        if account is not None:
+            account.kind, account.start_us, account.cost_us = kind, queue.start_us, cost_us
+        self._spent_us += cost_us
+        if self._spent_us >= ITERATION_US and self.has_room:
+            self._run_soon()
+
+    def join(self, kind: Kind, start: Callable[[], None], account: Account | None = None) -> None:
+        """Call ``start`` in its turn, but not before this returns. It must ``charge`` its work."""
+        queue = self.queues[kind]
+        if not queue.turns:
+            # A kind cannot save up the time that it did not need.
+            queue.used_us = max(queue.used_us, self._least_us)
+            self._waiting.append(queue)
+        start_us, cost_us = queue.round_us, 0
+        if account is not None and account.kind is kind:
+            start_us, cost_us = max(start_us, account.start_us + account.cost_us), account.cost_us
+        now_s = asyncio.get_running_loop().time()
+        heappush(queue.turns, (start_us + cost_us, next(self._numbers), now_s, start_us, start))
+        if self.has_room:
+            self._run_soon()
+
+    async def turn(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
+        """Wait until work of this cost may start, and charge it."""
+        if self.has_room:
+            self.charge(kind, cost_us, account)
+            return
+        begun = asyncio.get_running_loop().create_future()
+
+        def start() -> None:
+            if not begun.done():
+                self.charge(kind, cost_us, account)
+                begun.set_result(None)
+
+        self.join(kind, start, account)
+        await begun
+
+    def _run_soon(self) -> None:
+        self.has_room = False
+        asyncio.get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        self._spent_us, now_s = 0, asyncio.get_running_loop().time()
+        try:
+            while self._waiting and self._spent_us < ITERATION_US:
+                self._start_next(min(self._waiting, key=_USED), now_s)
+        finally:
+            # The event loop reports an error of one turn, and the others must still get theirs.
+            self.has_room = True
+            if self._waiting or self._spent_us >= ITERATION_US:
+                self._run_soon()
+
+    def _start_next(self, queue: Queue, now_s: float) -> None:
+        clients = len(queue.turns)
+        _, _, joined_s, queue.start_us, start = heappop(queue.turns)
+        if clients == 1:
+            self._waiting.remove(queue)
+        waited_s = max(now_s - joined_s, 0.0)
+        queue.waits += 1
+        queue.waited_s += waited_s
+        self._least_us, before_us = queue.used_us, self._spent_us
+        start()
+        cost_us = max(self._spent_us - before_us, LEAST_TURN_US)
+        self._spent_us = before_us + cost_us
+        weight = max(queue.weight, 1.0) if waited_s > EMPTY_PATIENCE_S else queue.weight
+        queue.used_us += cost_us / weight
+        queue.start_us = queue.round_us = queue.round_us + cost_us / clients
