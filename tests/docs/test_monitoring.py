@@ -16,6 +16,7 @@ from woodpecker.server import named_metrics
 from woodpecker.server.backup_metrics import AGE
 from woodpecker.server.disk_metrics import FREE, USED
 from woodpecker.server.roles import troubles
+from woodpecker.server.roles.kafka import COUNTS
 from woodpecker.server.roles.streaming_pages import (
     BLOCKED,
     BUDGET,
@@ -42,7 +43,8 @@ def known_metrics() -> set[str]:
     return {
         troubles.METRIC,
         *(f"woodpecker_{name}_total" for name in (*Counter, *named_metrics.COUNTERS, "events")),
-        *(f"woodpecker_{name}" for name in (*gauges, *Histogram, "kafka_connections")),
+        *(f"woodpecker_{name}" for name in (*gauges, *Histogram)),
+        *(f"woodpecker_kafka_{name}" for name in COUNTS),
         *(f"woodpecker_{name}_bucket" for name in Histogram),
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),

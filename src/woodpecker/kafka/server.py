@@ -22,9 +22,10 @@ from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
 from woodpecker.kafka.request_shares import RequestShares
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.stalled_producers import StalledProducers
-from woodpecker.kafka.tls_stream import TlsStream
+from woodpecker.kafka.tls_stream import Handshakes, TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.runtime.tasks import cancel_and_wait
 
 CLOSE_WAIT_MS = 2_000.0
@@ -89,7 +90,7 @@ class KafkaServer:
         self._runtime = runtime
         self._tls = tls
         self._acceptor = Acceptor(runtime, self._accept, self._why_full)
-        self._handshakes: dict[TlsStream, None] = {}
+        self._handshakes = Handshakes(Scheduler())
         self._connections: dict[KafkaConnection, None] = {}
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
@@ -131,7 +132,7 @@ class KafkaServer:
 
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
-        self._context = context
+        self._context, self._handshakes = context, Handshakes(context.scheduler)
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
@@ -158,11 +159,10 @@ class KafkaServer:
         if self._tls is None:
             return self.connect(listener)
         connect = functools.partial(self.connect, listener)
-        shared = self._shared
-        return TlsStream(self._tls, connect, shared.received, shared.scheduler, self._handshakes)
+        return TlsStream(self._tls, connect, self._shared.received, self._handshakes)
 
     def _why_full(self, unattached: int) -> str:
-        count = len(self._connections) + len(self._handshakes) + unattached
+        count = self.connections + self.handshakes + unattached
         return self._limit.reason if count >= self._limit.count else ""
 
     def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
@@ -237,6 +237,11 @@ class KafkaServer:
         """The number of open connections."""
         return len(self._connections)
 
+    @property
+    def handshakes(self) -> int:
+        """The number of further connections, whose handshakes of TLS have not finished."""
+        return len(self._handshakes.unfinished)
+
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""
         await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
@@ -247,13 +252,14 @@ class KafkaServer:
         """Dismiss all clients, and end the work that they have left running."""
         self._unwatch()
         await self.dismiss_clients()
+        self._handshakes.thread.stop()
         if self._closing_idle is not None:
             # Heartbeats leave this work running when it takes too long for them.
             await self._context.topic_matcher.close()
             await self._context.share_states.close()
 
     async def _disconnect_all(self) -> None:
-        for stream in list(self._handshakes):
+        for stream in list(self._handshakes.unfinished):
             stream.abort()
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):

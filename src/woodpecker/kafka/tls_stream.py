@@ -11,17 +11,34 @@ import asyncio
 import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 
-from woodpecker.host.sockets import has_hung_up
 from woodpecker.runtime.scheduler import Kind, Scheduler
+from woodpecker.runtime.threads import Threads, post
 
 HANDSHAKE_S = 60.0
-# The answer to a client's hello needs a signature and a key exchange, and the rest much less.
-HELLO_US, FINISH_US = 1_200, 400
-HELLO_MAX_BYTES = 64 << 10
+HELLO_US, FINISH_US = 200, 400  # what the two steps of a handshake take on the event loop
+EARLY_MAX_BYTES = 64 << 10
 # OpenSSL's buffer never shrinks, so a large response passes through it in pieces.
 PIECE_BYTES = 256 << 10
+
+
+class Handshakes:
+    """Is shared by the streams of one server.
+
+    The answer to a client's hello needs a signature and a key exchange, which are almost half of
+    what a new connection costs. OpenSSL computes them without the interpreter's lock, so they run
+    on a thread. There is only one, because the context reloads its certificates in that step.
+
+    Attributes:
+        unfinished: The streams whose handshakes have neither succeeded nor failed.
+    """
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
+        self.thread = Threads("woodpecker-tls", 1)
+        self.unfinished: dict[TlsStream, None] = {}
 
 
 class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
@@ -30,32 +47,33 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
     Args:
         connect: Returns the protocol inside. It is called once the handshake has succeeded.
         received: A buffer that others may share, because nothing stays in it between calls.
-        unfinished: Contains this stream until its handshake has succeeded or failed.
     """
 
     def __init__(
         self, context: ssl.SSLContext, connect: Callable[[], asyncio.BufferedProtocol],
-        received: memoryview, scheduler: Scheduler, unfinished: dict[TlsStream, None],
+        received: memoryview, handshakes: Handshakes,
     ) -> None:  # fmt: skip
         super().__init__()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._connect = connect
         self._received = received
-        self._scheduler, self._unfinished = scheduler, unfinished
+        self._handshakes = handshakes
         self._inner: asyncio.BufferedProtocol | None = None
-        self._has_answered = self._is_in_line = False
+        self._has_answered = False
+        # While this is not None, the thread owns the state of TLS, and received bytes wait here.
+        self._early: bytearray | None = None
 
     # --- as the socket's protocol ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._outer = cast("asyncio.Transport", transport)
         self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort)
-        self._unfinished[self] = None
+        self._handshakes.unfinished[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._deadline.cancel()
-        self._unfinished.pop(self, None)
+        self._handshakes.unfinished.pop(self, None)
         if self._inner is not None:
             self._inner.connection_lost(exc)
             self._inner = None
@@ -64,21 +82,37 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
         return self._received
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._incoming.write(self._received[:nbytes])
+        data = self._received[:nbytes]
+        if self._early is not None:
+            self._early += data
+        else:
+            self._incoming.write(data)
         if self._has_answered:
             self._continue()
-        elif self._incoming.pending > HELLO_MAX_BYTES:
+        elif self._early is None:
+            self._early = bytearray()
+            self._handshakes.thread.put(partial(self._answer_hello, asyncio.get_running_loop()))
+        elif len(self._early) > EARLY_MAX_BYTES:
             self.abort()
-        elif not self._is_in_line:
-            self._is_in_line = True
-            self._scheduler.join(Kind.HANDSHAKE, self._answer_hello)
 
-    def _answer_hello(self) -> None:
-        """Begin the handshake. Only this step waits for a turn, so begun ones finish first."""
-        self._is_in_line = False
-        if not (self.is_closing() or has_hung_up(self._outer.get_extra_info("socket"))):
-            self._scheduler.charge(Kind.HANDSHAKE, HELLO_US)
-            self._continue()
+    def _answer_hello(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Take the first step of the handshake on the thread, unless the client has left."""
+        if self in self._handshakes.unfinished:
+            try:
+                self._tls.do_handshake()
+            except ssl.SSLError as error:
+                has_failed = not isinstance(error, ssl.SSLWantReadError)
+                post(loop, self._send_hello, has_failed)
+
+    def _send_hello(self, has_failed: bool) -> None:  # noqa: FBT001  it is posted
+        early, self._early = self._early, None
+        self._handshakes.scheduler.charge(Kind.HANDSHAKE, HELLO_US)
+        if has_failed:
+            self.close()
+        self._send()
+        if early and not self.is_closing():
+            self._incoming.write(early)
+            self.buffer_updated(0)
 
     def _continue(self) -> None:
         try:
@@ -99,9 +133,9 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
 
     def _shake_hands(self) -> asyncio.BufferedProtocol:
         self._tls.do_handshake()
-        self._scheduler.charge(Kind.LOGIN, FINISH_US)
+        self._handshakes.scheduler.charge(Kind.HANDSHAKE, FINISH_US)
         self._deadline.cancel()
-        self._unfinished.pop(self, None)
+        self._handshakes.unfinished.pop(self, None)
         self._inner = self._connect()
         self._inner.connection_made(self)
         return self._inner

@@ -28,7 +28,7 @@ class Kind(StrEnum):
     """The kinds of work, each of which has a queue. The values are the labels of the metrics."""
 
     CONNECT = "connect"  # accepting a connection
-    HANDSHAKE = "handshake"  # the first and costly step of TLS
+    HANDSHAKE = "handshake"  # of TLS; it is only counted, because it waits for a thread instead
     LOGIN = "login"  # what remains until a new connection is of use
     METADATA = "metadata"
     HEARTBEAT = "heartbeat"

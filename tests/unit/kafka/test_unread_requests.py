@@ -16,7 +16,7 @@ from tests.unit.kafka.service_kit import API_OF, batch, produce_request
 
 from woodpecker.kafka import connection, tls_stream
 from woodpecker.kafka.connection import KafkaConnection, Shared
-from woodpecker.kafka.tls_stream import TlsStream
+from woodpecker.kafka.tls_stream import Handshakes, TlsStream
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.runtime import SystemRuntime
@@ -104,7 +104,7 @@ async def connected(tls):
     address = listener.getsockname()
     accept = partial(KafkaConnection, shared, "")
     if tls[0]:
-        accept = partial(TlsStream, tls[0], accept, shared.received, shared.scheduler, {})
+        accept = partial(TlsStream, tls[0], accept, shared.received, Handshakes(shared.scheduler))
     server = await asyncio.get_running_loop().create_server(accept, sock=listener)
 
     def connect():
@@ -163,7 +163,7 @@ async def test_a_large_response_arrives_whole(tls, monkeypatch):
 async def test_a_client_that_does_not_shake_hands_is_disconnected(contexts, sent, monkeypatch):
     monkeypatch.setattr(tls_stream, "HANDSHAKE_S", PATIENCE_S * 2 if sent else 0.01)
     received = memoryview(bytearray(10_000))
-    accept = partial(TlsStream, contexts[0], pytest.fail, received, Scheduler(), {})
+    accept = partial(TlsStream, contexts[0], pytest.fail, received, Handshakes(Scheduler()))
     async with await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0) as server:
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         writer.write(sent)

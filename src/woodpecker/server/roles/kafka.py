@@ -36,6 +36,11 @@ NO_CERTIFICATES = (
     "--kafka-client-certificates on, or add users with `woodpecker user add`"
 )
 
+COUNTS = {
+    "connections": "open connections of Kafka's clients",
+    "handshakes": "further ones, whose handshakes of TLS have not finished",
+}
+
 _log = logging.getLogger("woodpecker.kafka")
 
 
@@ -183,11 +188,12 @@ class KafkaRole:
         """Return the advertised address and the number of connections."""
         if self._server is None:
             return {}
-        return {"kafka": {"address": self.address, "connections": self._server.connections}}
+        counts = {name: getattr(self._server, name) for name in COUNTS}
+        return {"kafka": {"address": self.address, **counts}}
 
     def collector(self, status: dict[str, Any]) -> Collector:
         """Return a collector for the number of connections."""
-        return _Collector(status.get("kafka", {}).get("connections"))
+        return _Collector(status.get("kafka", {}))
 
 
 def _without_certificates(access: Access) -> ssl.SSLContext | None:
@@ -199,11 +205,12 @@ def _without_certificates(access: Access) -> ssl.SSLContext | None:
 
 
 class _Collector(Collector):
-    def __init__(self, connections: int | None) -> None:
-        self._connections = connections
+    def __init__(self, status: dict[str, Any]) -> None:
+        self._status = status
 
     def collect(self) -> list[GaugeMetricFamily]:
-        if self._connections is None:
-            return []
-        text = "open connections of Kafka's clients"
-        return [GaugeMetricFamily("woodpecker_kafka_connections", text, self._connections)]
+        return [
+            GaugeMetricFamily(f"woodpecker_kafka_{name}", text, self._status[name])
+            for name, text in COUNTS.items()
+            if name in self._status
+        ]
