@@ -47,7 +47,7 @@ class ProducerWatch:
             if samples is None and (room <= 0 or session.number <= self._newest):
                 continue
             calls = connection.produce_calls(WINDOW + 1)
-            if any(call.throttle_ms for call in calls) or not (calls or samples):
+            if not (calls or samples) or any(call.throttle_ms for call in calls):
                 continue
             if samples is None:
                 samples, room, self._newest = deque(maxlen=SAMPLES), room - 1, session.number

@@ -20,8 +20,8 @@ from operator import attrgetter
 ITERATION_US = 2_000
 # Even a turn that finds its client gone takes some time.
 LEAST_TURN_US = 5
-# After this wait, an empty answer gets the share of ordinary work. Clients allow at least 10 s.
-EMPTY_PATIENCE_S = 3.0
+# After this wait, a turn has at least the producers' weight. Clients give up after 10 s or more.
+PATIENCE_S = 3.0
 
 
 class Kind(StrEnum):
@@ -45,13 +45,19 @@ class Kind(StrEnum):
 
 
 # While several kinds wait, they get time in proportion to these weights, or else to 1. A consumer
-# that falls out of the cache, a lost session and an abandoned login each cause more work later.
+# that falls out of the cache, a lost session and an abandoned login each cause more work later. The
+# five kinds of a new client's requests must not outweigh the producers that are there already.
 WEIGHTS = {
-    Kind.LOGIN: 4.0,
+    Kind.BACKGROUND: 16.0,
+    Kind.FOLLOW: 8.0,
     Kind.HEARTBEAT: 4.0,
-    Kind.FOLLOW: 4.0,
-    Kind.BACKGROUND: 8.0,
-    Kind.EMPTY_ANSWER: 0.125,
+    Kind.PRODUCE: 4.0,
+    Kind.CATCH_UP: 2.0,
+    Kind.COMMIT: 2.0,
+    Kind.LARGE: 2.0,
+    Kind.LOGIN: 2.0,
+    Kind.TRANSACTION: 2.0,
+    Kind.EMPTY_ANSWER: 0.25,
 }
 
 
@@ -192,6 +198,6 @@ class Scheduler:
         start()
         cost_us = max(self._spent_us - before_us, LEAST_TURN_US)
         self._spent_us = before_us + cost_us
-        weight = max(queue.weight, 1.0) if waited_s > EMPTY_PATIENCE_S else queue.weight
+        weight = max(queue.weight, WEIGHTS[Kind.PRODUCE]) if waited_s > PATIENCE_S else queue.weight
         queue.used_us += cost_us / weight
         queue.start_us = queue.round_us = queue.round_us + cost_us / clients

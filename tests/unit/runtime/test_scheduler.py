@@ -8,8 +8,8 @@ from collections import Counter
 import pytest
 
 from woodpecker.runtime.scheduler import (
-    EMPTY_PATIENCE_S,
     ITERATION_US,
+    PATIENCE_S,
     WEIGHTS,
     Account,
     Kind,
@@ -70,7 +70,8 @@ async def test_kinds_get_time_by_weight_however_many_clients_they_have():
             busy.add(kind, kind, 100)
     used_us = await busy.run(500)
     for kind in (Kind.FOLLOW, Kind.EMPTY_ANSWER):
-        assert used_us[kind] / used_us[Kind.PRODUCE] == pytest.approx(WEIGHTS[kind], rel=0.05)
+        ratio = WEIGHTS[kind] / WEIGHTS[Kind.PRODUCE]
+        assert used_us[kind] / used_us[Kind.PRODUCE] == pytest.approx(ratio, rel=0.05)
 
 
 @on_virtual_time
@@ -117,20 +118,20 @@ async def test_a_kind_cannot_save_up_time():
     for _ in range(100):
         await asyncio.sleep(0)
     busy.used_us.clear()
-    busy.add("late", Kind.COMMIT, 100)
+    busy.add("late", Kind.HEARTBEAT, 100)
     used_us = await busy.run(10)
     assert abs(used_us["early"] - used_us["late"]) <= 200
 
 
 @on_virtual_time
-async def test_overdue_empty_answers_get_the_share_of_ordinary_work(monkeypatch):
+async def test_overdue_empty_answers_get_the_share_of_producers(monkeypatch):
     busy, loop = Busy(Scheduler()), asyncio.get_running_loop()
     for kind in [Kind.PRODUCE, Kind.EMPTY_ANSWER] * 500:
         busy.add(kind, kind, 100)
-    later_s = loop.time() + EMPTY_PATIENCE_S + 1
+    later_s = loop.time() + PATIENCE_S + 1
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: later_s)
-        assert busy.scheduler.queues[Kind.EMPTY_ANSWER].longest_wait_s() > EMPTY_PATIENCE_S
+        assert busy.scheduler.queues[Kind.EMPTY_ANSWER].longest_wait_s() > PATIENCE_S
         used_us = await busy.run(10)
     assert used_us[Kind.EMPTY_ANSWER] == used_us[Kind.PRODUCE]
 
