@@ -150,7 +150,7 @@ async def test_an_empty_block_is_evidence_and_the_repair_fences_it(log):
         with pytest.raises(wp.Corrupt, match="segment 1 was opened"):
             await log.open_writer()
         old = (await committer.env.catalog.load_unchecked(NAME)).manifest
-        await _repair_log(committer.env, OldLog(old, is_new=False), accept_loss=False)
+        await _repair_log(committer.env, OldLog(old, is_new=False), accept_loss=False, count=None)
         with pytest.raises(wp.Fenced):
             await writer.append(b"lost")
     assert (await log.verify()).entries == 1
@@ -161,7 +161,9 @@ async def check_repair_fences(log, writer):
     await roll_and_idle(writer)
     await writer._committer.chain.confirm_open()
     env = writer._committer.env
-    await _repair_log(env, OldLog(await env.catalog.read(NAME), is_new=False), accept_loss=False)
+    await _repair_log(
+        env, OldLog(await env.catalog.read(NAME), is_new=False), accept_loss=False, count=None
+    )
     with pytest.raises(wp.Fenced):
         await writer.append(b"lost")
     async with log.open_writer() as second:
