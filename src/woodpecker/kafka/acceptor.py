@@ -132,16 +132,17 @@ class Acceptor:
     def _accept(self, listener: socket.socket) -> None:
         if listener not in self._names:
             return
+        if problem := self._why_full(self._unattached):
+            self._warn(problem)
+            self._try_later(listener)
+            return
         try:
-            if not (problem := self._why_full(self._unattached)):
-                accepted, _ = listener.accept()
+            accepted, _ = listener.accept()
         except (BlockingIOError, ConnectionError):  # nobody waits, or the client has left
             self._watch(listener)
             return
         except OSError as error:
-            problem = f"{error.strerror}. Raise the limit on open files, or add members"
-        if problem:
-            self._warn(problem)
+            self._warn(f"{error.strerror}. Raise the limit on open files, or add members")
             self._try_later(listener)
             return
         self._unattached += 1

@@ -14,7 +14,7 @@ SPARED_SHARE, SPARED_MOST = 0.25, 2_000
 class ConnectionLimit(NamedTuple):
     """The number of connections, and what to tell the operator once it is reached."""
 
-    count: int
+    most: int
     reason: str
 
 
@@ -27,5 +27,5 @@ def connection_limit(budget_bytes: int, open_files: int, *, has_tls: bool) -> Co
         remedy = f"of its {open_files} open files. Raise that limit (ulimit -n), or add members"
     else:
         remedy = "of its memory. Give it more, or add members"
-    count = min(by_files, by_memory)
-    return ConnectionLimit(count, f"this process holds {count} connections, the limit {remedy}")
+    most = min(by_files, by_memory)
+    return ConnectionLimit(most, f"this process holds {most} connections, the limit {remedy}")

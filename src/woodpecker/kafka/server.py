@@ -163,7 +163,7 @@ class KafkaServer:
 
     def _why_full(self, unattached: int) -> str:
         count = self.connections + self.handshakes + unattached
-        return self._limit.reason if count >= self._limit.count else ""
+        return self._limit.reason if count >= self._limit.most else ""
 
     def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
         context = replace(self._context, session=session)

@@ -90,6 +90,6 @@ async def test_a_port_that_refuses_serves_again_even_if_another_program_had_it(c
 
 def test_the_limit_spares_files_and_memory_and_names_what_is_short():
     few_files = connection_limit(4 << 30, 1_024, has_tls=False)
-    assert few_files.count == 768 and "ulimit -n" in few_files.reason
+    assert few_files.most == 768 and "ulimit -n" in few_files.reason
     plain, secure = (connection_limit(200 << 20, 1 << 20, has_tls=tls) for tls in (False, True))
-    assert 1_000 < secure.count < plain.count and "memory" in secure.reason
+    assert 1_000 < secure.most < plain.most and "memory" in secure.reason

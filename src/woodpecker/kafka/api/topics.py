@@ -391,7 +391,8 @@ async def _name_of(context: RequestContext, asked: TopicToDelete) -> str:
         raise KafkaRefusal(Error.INVALID_REQUEST, "give either the name or the id of a topic")
     if asked.name is not None:
         return asked.name
-    (found,) = await _identified(context, [asked.topic_id], Placement(()))
+    show = partial(_shown, context, Placement(()))
+    (found,) = await _identified(context, [asked.topic_id], show)
     if found.error_code or not found.name:
         raise KafkaRefusal(Error(found.error_code), "no topic with this id was found")
     return found.name

@@ -310,7 +310,7 @@ class Queue:
                 stretch = await read_stretch(self._leader, self.vcid, self.settings, (first, end))
             chunks, reached = stretch.chunks, stretch.end
         handouts: list[Handout] = []
-        budget, size_bytes = WorkBudget(self._leader.context.scheduler), 0
+        budget, size_bytes = WorkBudget(self._leader.listeners.scheduler), 0
         for chunk in chunks:
             at = max(first, chunk.offset)
             while at < min(end, chunk.end):
