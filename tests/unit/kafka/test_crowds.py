@@ -7,7 +7,14 @@ from contextlib import contextmanager
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
-from tests.unit.kafka.test_fetch import request
+from tests.unit.kafka.test_fetch import (
+    change_rules,
+    errors,
+    fetch,
+    reader_with_a_key,
+    request,
+    sizes,
+)
 
 from woodpecker.kafka.empty_answer import PATIENT_VERSION
 from woodpecker.kafka.response_memory import STARVED_BYTES, ResponseMemory
@@ -17,6 +24,7 @@ from woodpecker.kafka.wire.records_api import FetchRequest, ProduceRequest
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 from woodpecker.runtime.scheduler import Kind, Scheduler
+from woodpecker.streaming.core.access import users
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -115,6 +123,23 @@ async def test_a_cheap_request_does_not_overtake_a_queued_one_of_its_connection(
         assert (await client.answer(ProduceRequest)).responses[0].name == "t"
         assert (await client.answer(FetchRequest)).responses[0].partitions[0].error_code == 0
         assert await service.values("t") == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("is_woken", [False, True])
+@on_virtual_time
+async def test_a_fetch_does_not_outlive_its_permission_in_a_queue(is_woken):
+    async with a_service() as service:
+        client, producer, grants = await reader_with_a_key(service)
+        answer = asyncio.ensure_future(fetch(client, [1, 1], wait_ms=9_000))
+        if is_woken:
+            await asyncio.sleep(1)
+        with held(service, Kind.FOLLOW) as waiting:
+            assert not (await producer.produce("t", batch(b"secret"))).error_code
+            await asyncio.sleep(1)
+            assert len(waiting) == 1
+            await change_rules(service, lambda old: users.revoked(old, "shop", grants[:1]))
+        denied = [Error.TOPIC_AUTHORIZATION_FAILED] * 2
+        assert (errors(await answer), sizes(await answer)) == (denied, [0, 0])
 
 
 @on_virtual_time

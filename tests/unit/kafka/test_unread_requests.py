@@ -7,6 +7,7 @@ import select
 import socket
 import ssl
 import struct
+import threading
 from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
@@ -20,7 +21,7 @@ from woodpecker.kafka.tls_stream import Handshakes, TlsStream
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.scheduler import Scheduler
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="it needs Linux's sockets")
@@ -230,3 +231,28 @@ async def test_a_wake_up_does_not_drop_the_waiting_batch_of_a_client_that_has_le
         link.handlers.released.set()
         link.handlers.notify()
         assert await written_in_the_end(link) == 1
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_a_hello_in_pieces_is_answered_unless_its_client_has_left(contexts, has_left):
+    handshakes, is_free, hello = Handshakes(Scheduler()), threading.Event(), ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        contexts[1].wrap_bio(ssl.MemoryBIO(), hello, server_hostname="127.0.0.1").do_handshake()
+    accept = partial(TlsStream, contexts[0], pytest.fail, memoryview(bytearray(50)), handshakes)
+    handshakes.thread.put(partial(is_free.wait, PATIENCE_S))
+    async with await asyncio.get_running_loop().create_server(accept, "127.0.0.1", 0) as server:
+        reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
+        writer.write(hello.read())
+        await until(lambda: any(one._early for one in handshakes.unfinished))
+        if has_left:
+            writer.close()
+            await until(lambda: not handshakes.unfinished)
+        is_free.set()
+        await handshakes.thread.run(int)
+        if has_left:
+            assert not handshakes.scheduler.queues[Kind.HANDSHAKE].work_us
+        else:
+            assert await asyncio.wait_for(reader.read(1), PATIENCE_S) == b"\x16"  # a handshake
+            writer.close()
+            await until(lambda: not handshakes.unfinished)
+    handshakes.thread.stop()
