@@ -16,6 +16,7 @@ from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.cluster.put_budget import Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.memory import MemoryReport
@@ -360,6 +361,7 @@ class NodeStatus:
     is_stopping: bool = False  # it accepts no more pchannels
     memory: MemoryReport | None = None  # None from older versions
     counts_requests: bool = False  # whether ``traffic`` has them, unlike that of older versions
+    overload: Overload | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.server.console.health_notices import health_notices
+from woodpecker.server.console.overload_notices import overload_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.draining import with_journals
@@ -46,6 +47,7 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     found += [
         Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
     ]
+    found += overload_notices(state, NOTICE)
     found += cost_notices(state, NOTICE)
     found += producer_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]

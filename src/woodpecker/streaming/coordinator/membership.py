@@ -21,6 +21,7 @@ from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.cluster.put_budget import Spacing
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotals
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
@@ -76,6 +77,7 @@ class Membership:
         self._pacings: dict[str, Pacing | None] = {}
         self._memory: dict[str, MemoryReport | None] = {}
         self._held_producers: dict[str, Sequence[HeldProducer]] = {}
+        self._overloads: dict[str, Overload | None] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
         self._counts_requests: dict[str, bool] = {}
         self._looked_ms = self._news_ms = -math.inf
@@ -146,6 +148,7 @@ class Membership:
         self._pacings.pop(name, None)
         self._memory.pop(name, None)
         self._held_producers.pop(name, None)
+        self._overloads.pop(name, None)
         self._traffic.pop(name, None)
         self._counts_requests.pop(name, None)
 
@@ -251,6 +254,10 @@ class Membership:
     def held_producers(self, name: str) -> Sequence[HeldProducer]:
         """Return the Kafka producers of a node that their own settings hold back."""
         return self._held_producers.get(name, ())
+
+    def overload(self, name: str) -> Overload | None:
+        """Return what fills a node, if its clients wait for their turns."""
+        return self._overloads.get(name)
 
     def bill(self, without: str = "") -> Bill | None:
         """Return what the requests of the responding nodes cost, or None if they are free."""
@@ -397,6 +404,7 @@ class Membership:
         self._pacings[frame.node] = frame.pacing
         self._memory[frame.node] = frame.memory
         self._held_producers[frame.node] = frame.held_producers
+        self._overloads[frame.node] = frame.overload
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
         self._counts_requests[frame.node] = frame.counts_requests
         changed = {status.pchannel: status for status in frame.pchannels}

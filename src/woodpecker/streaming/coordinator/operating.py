@@ -217,6 +217,7 @@ class Operations:
             pacing=self._membership.pacing(name),
             memory=self._membership.memory(name),
             held_producers=self._membership.held_producers(name),
+            overload=self._membership.overload(name),
             sick=self._examiner.why_sick(node),
             store_fault=node.health.store_fault if node.health and node.is_heard(now_ms) else "",
         )

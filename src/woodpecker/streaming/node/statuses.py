@@ -8,6 +8,12 @@ from collections.abc import Mapping, Sequence
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.overload import (
+    WINDOW_MS,
+    Overload,
+    TurnCounts,
+    overload_between,
+)
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.billing import Billing
 from woodpecker.streaming.node.checkups import Checkups
@@ -43,6 +49,8 @@ class Statuses:
         self._streams = 0
         self.is_known = self.is_stopping = False
         self.held_producers: Sequence[HeldProducer] = ()
+        self._overload: Overload | None = None
+        self._counted_ms, self._turns = context.runtime.monotonic_ms(), self._turn_counts()
 
     def wake(self) -> None:
         """Make every stream report changes now instead of at its next heartbeat."""
@@ -106,10 +114,24 @@ class Statuses:
             pacing=self._billing.pacing,
             traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
             counts_requests=True,
+            overload=self._recent_overload(),
             held_producers=self.held_producers,
             health=None if self._checkups is None else self._checkups.report,
             is_stopping=self.is_stopping,
         )
+
+    def _recent_overload(self) -> Overload | None:
+        now_ms = self._context.runtime.monotonic_ms()
+        if (passed_ms := now_ms - self._counted_ms) >= WINDOW_MS:
+            before, self._turns, self._counted_ms = self._turns, self._turn_counts(), now_ms
+            self._overload = overload_between(before, self._turns, passed_ms)
+        return self._overload
+
+    def _turn_counts(self) -> dict[str, TurnCounts]:
+        return {
+            kind.value: TurnCounts(queue.work_us, queue.waits, 1000 * queue.waited_s)
+            for kind, queue in self._context.scheduler.queues.items()
+        }
 
     async def _hear(
         self,

@@ -14,6 +14,7 @@ from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
+from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.memory import MemoryReport
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
@@ -420,6 +421,7 @@ class NodeInfo:
     sick: str = ""  # why its member gets no logs, if it is sick
     store_fault: str = ""  # why its probes of the store fail, if they do
     memory: MemoryReport | None = None  # None until the node has reported it
+    overload: Overload | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -328,7 +328,7 @@ class DescribeClusterRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained", "held_producers", "sick", "store_fault", "memory")
+    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained", "held_producers", "sick", "store_fault", "memory", "overload")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -346,6 +346,7 @@ class NodeInfo(_message.Message):
     SICK_FIELD_NUMBER: _ClassVar[int]
     STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FIELD_NUMBER: _ClassVar[int]
+    OVERLOAD_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     address: str
@@ -363,7 +364,8 @@ class NodeInfo(_message.Message):
     sick: str
     store_fault: str
     memory: _manager_pb2.MemoryReport
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ..., held_producers: _Optional[_Iterable[_Union[_manager_pb2.HeldProducer, _Mapping]]] = ..., sick: _Optional[str] = ..., store_fault: _Optional[str] = ..., memory: _Optional[_Union[_manager_pb2.MemoryReport, _Mapping]] = ...) -> None: ...
+    overload: _manager_pb2.Overload
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ..., held_producers: _Optional[_Iterable[_Union[_manager_pb2.HeldProducer, _Mapping]]] = ..., sick: _Optional[str] = ..., store_fault: _Optional[str] = ..., memory: _Optional[_Union[_manager_pb2.MemoryReport, _Mapping]] = ..., overload: _Optional[_Union[_manager_pb2.Overload, _Mapping]] = ...) -> None: ...
 
 class PchannelInfo(_message.Message):
     __slots__ = ("pchannel", "log", "term", "state", "node", "reason", "waits_for", "status", "mode")

@@ -9,6 +9,7 @@ from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import PastRebalance
+from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.cluster.put_budget import Interval, Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.memory import MemoryPart, MemoryReport
@@ -214,6 +215,7 @@ PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 HELD = HeldProducer(
     client="c", host="h", topic="t", cause="small_batches", requests=5, batch_bytes=9
 )
+OVERLOAD = Overload(wait_ms=200, kind="produce", percent=80)
 MEMORY = MemoryReport(
     budget_bytes=9, parts=[MemoryPart(purpose="caches", held_bytes=5, waiting=1)], waiters=["w"]
 )
@@ -249,6 +251,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
             )
         ],
         counts_requests=True,
+        overload=OVERLOAD,
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
     frames.NodeStatus(
@@ -308,6 +311,7 @@ _NODE = requests.NodeInfo(
     pacing=PACING,
     held_producers=[HELD],
     memory=MEMORY,
+    overload=OVERLOAD,
 )
 _PCHANNEL = requests.PchannelInfo(
     pchannel="p0",
