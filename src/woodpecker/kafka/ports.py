@@ -125,12 +125,14 @@ class PartitionInfo:
         vcid: The number of its channel, which is never reused. Committed offsets are keyed by it.
         leader: The name of the node that leads its log, or "" if none does at the moment.
         leader_epoch: Grows with each change of leader, and when the topic is deleted and recreated.
+        first_epoch: Lower epochs are those of deleted topics of this name.
     """
 
     index: int
     vcid: int
     leader: str
     leader_epoch: int
+    first_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

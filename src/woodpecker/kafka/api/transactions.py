@@ -208,7 +208,7 @@ async def commit_offsets(
     try:
         transactions = await transactions_for(context, request.transactional_id)
         _check_group(context, request.group_id)
-        offsets, errors, _ = await offsets_to_commit(context, request.topics)
+        offsets, errors, _ = await offsets_to_commit(context, request.topics, request.generation_id)
         # This commit needs no member, and an offset in the user's own topic would unhide the group.
         await check_newcomer(context, request.group_id, request.member_id)
         error = await _commit(context, transactions, request, offsets) if offsets else Error.NONE

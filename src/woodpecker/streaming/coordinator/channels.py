@@ -276,6 +276,7 @@ class ChannelManager:
             deletion="" if seen.record is None else seen.record.deletion,
             attributes=request.attributes,
             epoch=self._placing.epoch_after(seen.record, pchannel, vcid),
+            first_epoch=self._placing.epoch_at(seen.record, 0),
             partitions=request.partitions,
             covered=request.partitions,
             own_log=request.own_log,

@@ -136,6 +136,7 @@ class VchannelRecord:
     attributes: tuple[tuple[str, str], ...] = ()
     # Added to the term for Kafka's clients, who drop what an older epoch says of a name.
     epoch: int = 0
+    first_epoch: int = 0  # lower sums of the two belong to deleted channels of this name [C643]
     partitions: int = 1  # in the record of partition 0
     own_log: bool = False  # each partition has a log for itself
     topic: str = ""  # in those of the others: its name

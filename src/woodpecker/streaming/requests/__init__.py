@@ -280,6 +280,7 @@ class Channel:
 
     ``partitions``: with it, those named ``<name>:<number>``, from 1 on. ``topic``: whose partition it is; "": nobody's.
     ``epoch``: added to the term it is what grows with every owner, also when the name is made again.
+    ``first_epoch``: lower sums belong to deleted channels of this name. It is 0 if that is unknown.
     ``own_log``: each partition has a log for itself.
     """
 
@@ -295,6 +296,7 @@ class Channel:
     epoch: int = 0
     own_log: bool = False
     settings_withheld: bool = False  # the caller may not see them, so they appear as unset
+    first_epoch: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

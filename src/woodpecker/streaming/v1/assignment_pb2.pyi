@@ -134,7 +134,7 @@ class Attribute(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class Channel(_message.Message):
-    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log", "settings_withheld")
+    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log", "settings_withheld", "first_epoch")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
@@ -147,6 +147,7 @@ class Channel(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    FIRST_EPOCH_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     pchannel: str
@@ -159,7 +160,8 @@ class Channel(_message.Message):
     epoch: int
     own_log: bool
     settings_withheld: bool
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ...) -> None: ...
+    first_epoch: int
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ..., first_epoch: _Optional[int] = ...) -> None: ...
 
 class Channels(_message.Message):
     __slots__ = ("channels", "more")

@@ -555,7 +555,13 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             activate=("delete.retention.ms",),
         ),
         requests.Channel(
-            name="orders:1", vcid=6, pchannel="p1", topic="orders", epoch=2, own_log=True
+            name="orders:1",
+            vcid=6,
+            pchannel="p1",
+            topic="orders",
+            epoch=2,
+            own_log=True,
+            first_epoch=3,
         ),
     ),
     (requests.ChangeChannel(name="orders"), _CHANNEL),
