@@ -236,8 +236,10 @@ def test_a_service_whose_logs_have_no_names_stays_stopped_and_closed(lacking):
         await history.add_user()
         await history.lose({})
         await history.drop_notes((*NOT_IN_0_3, *lacking))
-        for problem in ("more entries in journals", "holds channels"):
-            assert problem in (await history.repair_once()).problems[0]
+        # Without their number, the repair waits for the journals even though all of them run.
+        waits = None, "more entries in journals"
+        for journals, problem in (waits, waits, (3, "holds channels")):
+            assert problem in (await history.repair_once(journals=journals)).problems[0]
             await history.restart_all()
             assert not history.town.leaders()
             assert OPEN in await commands(history)
