@@ -339,7 +339,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 left_us -= BATCH_US * len(call.batches) + (call.size >> PRODUCED_SHIFT)
                 if producing.start(call):
                     continue
-                left_us -= REQUEST_US
+                scheduler.charge(Kind.PRODUCE, REQUEST_US)
             self._current = current = call
             break
         if left_us < self._turn_us:

@@ -15,9 +15,13 @@ from collections.abc import Callable
 from enum import StrEnum
 from heapq import heappop, heappush
 from itertools import count
+from math import inf
 from operator import attrgetter
 
 ITERATION_US = 2_000
+# Requests that arrive together should start together, or the later ones miss the first one's PUT. So
+# an iteration may take this much longer, as long as such bursts take only this share of the time.
+BURST_US, BURST_SHARE = 20_000, 0.1
 # Even a turn that finds its client gone takes some time.
 LEAST_TURN_US = 5
 # After this wait, a turn has at least the producers' weight. Clients give up after 10 s or more.
@@ -130,6 +134,8 @@ class Scheduler:
         self._least_us = 0.0
         # This grows across iterations until it is full, so a quiet server rarely has to reset it.
         self._spent_us = 0
+        self._burst_us, self._refilled_s = 0.0, -inf
+        self._is_scheduled = False
 
     def charge(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
         """Count work that starts now."""
@@ -140,6 +146,7 @@ class Scheduler:
         self._spent_us += cost_us
         if self._spent_us >= ITERATION_US and self.has_room:
             self._run_soon()
+            self.has_room = self._spent_us < ITERATION_US + self._burst_us
 
     def join(self, kind: Kind, start: Callable[[], None], account: Account | None = None) -> None:
         """Call ``start`` in its turn, but not before this returns. It must ``charge`` its work."""
@@ -153,8 +160,8 @@ class Scheduler:
             start_us, cost_us = max(start_us, account.start_us + account.cost_us), account.cost_us
         now_s = asyncio.get_running_loop().time()
         heappush(queue.turns, (start_us + cost_us, next(self._numbers), now_s, start_us, start))
-        if self.has_room:
-            self._run_soon()
+        self.has_room = False
+        self._run_soon()
 
     async def turn(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
         """Wait until work of this cost may start, and charge it."""
@@ -172,17 +179,26 @@ class Scheduler:
         await begun
 
     def _run_soon(self) -> None:
-        self.has_room = False
-        asyncio.get_running_loop().call_soon(self._run)
+        if not self._is_scheduled:
+            self._is_scheduled, loop = True, asyncio.get_running_loop()
+            earned_us = (loop.time() - self._refilled_s) * 1e6 * BURST_SHARE
+            self._burst_us, self._refilled_s = (
+                min(self._burst_us + earned_us, BURST_US),
+                loop.time(),
+            )
+            loop.call_soon(self._run)
 
     def _run(self) -> None:
+        self._burst_us = max(self._burst_us - max(self._spent_us - ITERATION_US, 0), 0)
         self._spent_us, now_s = 0, asyncio.get_running_loop().time()
+        most_us = ITERATION_US + self._burst_us
         try:
-            while self._waiting and self._spent_us < ITERATION_US:
+            while self._waiting and self._spent_us < most_us:
                 self._start_next(min(self._waiting, key=_USED), now_s)
         finally:
             # The event loop reports an error of one turn, and the others must still get theirs.
-            self.has_room = True
+            self.has_room = not self._waiting and self._spent_us < most_us
+            self._is_scheduled = False
             if self._waiting or self._spent_us >= ITERATION_US:
                 self._run_soon()
 

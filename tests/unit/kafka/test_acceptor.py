@@ -50,7 +50,7 @@ async def until(is_done):
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop):
+def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop, monkeypatch):
     async def play():
         async with accepting() as (_, transports, connect):
             crowd, counts = [connect() for _ in range(80)], set()
@@ -61,6 +61,7 @@ def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop):
             assert sorted(peers) == sorted(one.getsockname() for one in crowd)
             assert len(counts) > 4
 
+    monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
     pytest.importorskip(loop).run(play())
 
 

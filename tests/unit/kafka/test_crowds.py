@@ -188,12 +188,12 @@ async def test_a_session_does_not_expire_while_its_heartbeat_is_queued():
 @on_virtual_time
 async def test_one_batch_wakes_its_consumers_a_few_at_a_time():
     async with a_service() as service:
-        producer, crowd = await a_client(service), [service.connect() for _ in range(200)]
+        producer, crowd = await a_client(service), [service.connect() for _ in range(500)]
         answers = [asyncio.ensure_future(one.ask(request([1], wait_ms=9_000))) for one in crowd]
         await asyncio.sleep(1)
         producer.send(produce_request("t", batch(b"second")))
         await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
-        assert sum(one.done() for one in answers) < 100
+        assert sum(one.done() for one in answers) < 250
         await asyncio.gather(*answers)
 
 

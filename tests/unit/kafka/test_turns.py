@@ -68,7 +68,8 @@ async def test_a_connection_that_waits_for_a_quota_is_not_read_beyond_a_short_ba
 
 
 @on_virtual_time
-async def test_floods_share_the_server_equally_and_in_bounded_steps():
+async def test_floods_share_the_server_equally_and_in_bounded_steps(monkeypatch):
+    monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
     async with a_service() as service:
         clients = await producers(service, 10)
         partition = await service.context.partitions.open("t", 0)

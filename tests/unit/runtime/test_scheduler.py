@@ -8,6 +8,8 @@ from collections import Counter
 import pytest
 
 from woodpecker.runtime.scheduler import (
+    BURST_SHARE,
+    BURST_US,
     ITERATION_US,
     PATIENCE_S,
     WEIGHTS,
@@ -17,6 +19,12 @@ from woodpecker.runtime.scheduler import (
 )
 from woodpecker.runtime.work_budget import TURN_WORK, WorkBudget
 from woodpecker.testing.virtual import on_virtual_time
+
+
+@pytest.fixture(autouse=True)
+def _no_bursts(monkeypatch):
+    """Most tests are about a server that has long used up its allowance for bursts."""
+    monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
 
 
 class Busy:
@@ -52,6 +60,23 @@ async def test_an_idle_server_starts_every_lone_request_at_once():
         await asyncio.sleep(0.001)
     assert scheduler.queues[Kind.PRODUCE].work_us == 30_000
     assert not scheduler.queues[Kind.PRODUCE].waits
+
+
+@on_virtual_time
+async def test_a_burst_starts_at_once_but_bursts_get_only_their_share_of_the_time(monkeypatch):
+    async def burst(after_s):
+        await asyncio.sleep(after_s)
+        started_us = 0
+        while scheduler.has_room:
+            scheduler.charge(Kind.PRODUCE, 100)
+            started_us += 100
+        return started_us - ITERATION_US
+
+    monkeypatch.undo()
+    scheduler = Scheduler()
+    assert await burst(0) == BURST_US
+    assert await burst(0.01) == pytest.approx(10_000 * BURST_SHARE, abs=100)
+    assert await burst(60) == BURST_US
 
 
 @on_virtual_time

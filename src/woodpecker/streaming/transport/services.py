@@ -26,7 +26,7 @@ from woodpecker.streaming.requests import Prove, Proven, Reach, Reached, Request
 Reply = TypeVar("Reply")
 Serve = Callable[[Stream[Any, Any]], Awaitable[None]]
 
-REQUEST_US = 500  # what a unary call takes on the event loop
+REQUEST_US = 200  # what remains of a unary call once its transport has received it
 
 _log = logging.getLogger("woodpecker.streaming")
 
