@@ -18,7 +18,8 @@ from itertools import count
 from math import inf
 from operator import attrgetter
 
-ITERATION_US = 2_000
+# Each iteration also sequences a turn and asks the coordinator, so shorter ones waste time.
+ITERATION_US = 5_000
 # Requests that arrive together should start together, or the later ones miss the first one's PUT. So
 # an iteration may take this much longer, as long as such bursts take only this share of the time.
 BURST_US, BURST_SHARE = 20_000, 0.1
@@ -50,7 +51,7 @@ class Kind(StrEnum):
 
 # While several kinds wait, they get time in proportion to these weights, or else to 1. A consumer
 # that falls out of the cache, a lost session and an abandoned login each cause more work later. The
-# five kinds of a new client's requests must not outweigh the producers that are there already.
+# other requests of new clients must not outweigh the producers that are there already.
 WEIGHTS = {
     Kind.BACKGROUND: 16.0,
     Kind.FOLLOW: 8.0,

@@ -8,10 +8,10 @@ from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 
-from woodpecker.kafka.acceptor import Acceptor
+from woodpecker.kafka.acceptor import ACCEPT_US, Acceptor
 from woodpecker.kafka.connection_limit import connection_limit
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.scheduler import Scheduler
+from woodpecker.runtime.scheduler import ITERATION_US, Scheduler
 
 
 @asynccontextmanager
@@ -59,7 +59,7 @@ def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop, mon
                 counts.add(len(transports))
             peers = [one.get_extra_info("peername") for one in transports]
             assert sorted(peers) == sorted(one.getsockname() for one in crowd)
-            assert len(counts) > 4
+            assert len(counts) > 80 * ACCEPT_US / ITERATION_US
 
     monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
     pytest.importorskip(loop).run(play())

@@ -193,7 +193,7 @@ async def test_one_batch_wakes_its_consumers_a_few_at_a_time():
         await asyncio.sleep(1)
         producer.send(produce_request("t", batch(b"second")))
         await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
-        assert sum(one.done() for one in answers) < 250
+        assert sum(one.done() for one in answers) < 300
         await asyncio.gather(*answers)
 
 

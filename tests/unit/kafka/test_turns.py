@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
@@ -11,6 +12,7 @@ from woodpecker.kafka import connection
 from woodpecker.kafka.produce_calls import OVERHEAD_BYTES
 from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.runtime.scheduler import ITERATION_US
 from woodpecker.testing.virtual import on_virtual_time
 
 FLOOD = 900
@@ -80,6 +82,6 @@ async def test_floods_share_the_server_equally_and_in_bounded_steps(monkeypatch)
         for _ in range(10):
             before = fold.next_seq
             await asyncio.sleep(0)
-            assert fold.next_seq - before <= A_TURN
+            assert fold.next_seq - before <= math.ceil(ITERATION_US / connection.TURN_US) * A_TURN
         ends = [(await offsets(client, FLOOD))[-1] for client in clients]
         assert max(ends) - min(ends) <= len(clients) * A_TURN

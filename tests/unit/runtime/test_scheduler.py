@@ -17,7 +17,7 @@ from woodpecker.runtime.scheduler import (
     Kind,
     Scheduler,
 )
-from woodpecker.runtime.work_budget import TURN_WORK, WorkBudget
+from woodpecker.runtime.work_budget import TURN_WORK, WORK_US, WorkBudget
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -117,7 +117,7 @@ async def test_a_light_client_waits_for_no_round_of_the_heavy_ones():
         await asyncio.sleep(0)
     before_us = busy.used_us["heavy"]
     await scheduler.turn(Kind.PRODUCE, 50, Account())
-    assert busy.used_us["heavy"] - before_us <= 2 * 2_000
+    assert busy.used_us["heavy"] - before_us <= ITERATION_US + 2_000
     busy.is_stopped = True
 
 
@@ -191,4 +191,4 @@ async def test_long_computations_take_turns_instead_of_one_step_each_in_every_it
         before = len(steps)
         await asyncio.sleep(0)
         most = max(most, len(steps) - before)
-    assert len(steps) == 250 and most <= 2
+    assert len(steps) == 250 and most <= ITERATION_US / (TURN_WORK * WORK_US) + 1
