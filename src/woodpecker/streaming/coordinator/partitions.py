@@ -25,7 +25,7 @@ from woodpecker.streaming.requests import CreateChannel
 
 LOADED_AT_ONCE = 64
 # Each partition needs several round trips, and a Kafka client must get its answer within seconds.
-CHANGED_AT_ONCE = 192
+CHANGED_AT_ONCE = 256
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
 Work = Callable[[], Coroutine[object, object, list[VchannelRecord]]]
