@@ -20,7 +20,14 @@ from tests.integration.released_kit import ROOT, released_env
 from tests.kafka.conftest import CACHE, built_by_go, built_by_javac
 from tests.processes import clean_env
 
-from woodpecker.bench.fleet.plan import FLEETS, OWN_CLIENTS, SETTINGS, Fleet, FleetPlan
+from woodpecker.bench.fleet.plan import (
+    FLEETS,
+    NATIVE_CLIENTS,
+    OWN_CLIENTS,
+    SETTINGS,
+    Fleet,
+    FleetPlan,
+)
 from woodpecker.bench.fleet.run import run
 from woodpecker.bench.peers.kafka_server import kafka_jars
 from woodpecker.bench.report import Report, has_failed, to_json
@@ -49,7 +56,7 @@ def parse():
     )
     add = parser.add_argument
     add("case", choices=FLEETS)
-    add("--clients", choices=("franz", "librdkafka", "java", "own"), default="franz")
+    add("--clients", choices=("franz", "librdkafka", "java", "own", "native"), default="franz")
     add("--release", metavar="COMMIT", help="run the server of this commit")
     add("--peer", action="store_true", help="also measure Apache Kafka")
     add("--only-peer", action="store_true", help="measure only Apache Kafka")
@@ -69,8 +76,8 @@ def parse():
 
 def programs(clients):
     """Returns the command that plays the fleet, and the one that plays a few of its clients."""
-    if clients == "own":
-        return OWN_CLIENTS, ()
+    if clients in ("own", "native"):
+        return OWN_CLIENTS if clients == "own" else NATIVE_CLIENTS, ()
     # Go does not link a program again that is up to date.
     franz = [built_by_go(FRANZ, "build", "-buildvcs=false", "./franz-fleet")]
     if clients == "java":

@@ -52,6 +52,7 @@ def test_the_installed_package_plays_a_deployment_and_compares_its_messages(tmp_
     "case",
     [
         *(f"restart --clients {clients}" for clients in ("franz", "librdkafka", "java", "own")),
+        "restart --clients native",
         "restart --only-peer",
         "failover --clients franz",
         "failover --clients own",
@@ -74,6 +75,7 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
         "one-shot --rate 20",
         "one-shot --rate 20 --clients own",
         "excess --excess-producers 4 --excess-rate 2000 --excess-at 2 --excess-for 4 --mode quorum",
+        "excess --excess-producers 4 --excess-rate 2000 --excess-at 2 --excess-for 4 --clients native",
     ],
 )
 def test_every_message_is_right_after_producers_have_come_and_gone(case, tmp_path):

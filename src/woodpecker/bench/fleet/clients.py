@@ -17,6 +17,7 @@ from functools import partial
 from importlib import import_module
 from math import inf
 from pathlib import Path
+from typing import Protocol
 
 from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.consumer import GroupMember
@@ -28,11 +29,32 @@ LINGER_S, IDLE_APART_S = 0.005, 0.004
 TLS_BUFFER_BYTES = 32 << 10
 
 
-class _Clients:
+class Sender(Protocol):
+    """A producer of either protocol. ``Producer`` describes it."""
+
+    acked: bytearray
+    waiting: int
+
+    def add(self, due_ms: int) -> None:
+        """Add a message for the next ``flush``."""
+
+    def flush(self) -> None:
+        """Send what may be sent now."""
+
+    def leave(self) -> None:
+        """Close as soon as no message waits."""
+
+    def close(self) -> None:
+        """Close at once."""
+
+
+class Clients:
+    """The clients of one job. They speak Kafka's protocol, unless a subclass makes others."""
+
     def __init__(self, job: Job) -> None:
-        self._job, self._text = job, Path(job.text).read_bytes()
+        self.job, self.text = job, Path(job.text).read_bytes()
         self._groups = job.groups.split(",") if job.groups else []
-        self._progress = Progress(read=[0] * len(self._groups))
+        self.progress = Progress(read=[0] * len(self._groups))
         self._acked: list[bytearray] = []  # by producer
         self._random = random.Random()  # noqa: S311  no secret
 
@@ -51,10 +73,10 @@ class _Clients:
                 if command == "stop" and producing is not None:
                     producing.cancel()
                     await self._flush()
-                print(json.dumps(vars(self._progress)), flush=True)
-                self._progress.latencies_ms.clear()
+                print(json.dumps(vars(self.progress)), flush=True)
+                self.progress.latencies_ms.clear()
                 if command == "stop":
-                    for number, acked in enumerate(self._acked, self._job.first):
+                    for number, acked in enumerate(self._acked, self.job.first):
                         print(number, acked.decode())
                     break
             sys.stdout.flush()
@@ -62,27 +84,34 @@ class _Clients:
             os._exit(0)
 
     async def _flush(self) -> None:
-        until, progress = now() + self._job.flush_s, self._progress
+        until, progress = now() + self.job.flush_s, self.progress
         sent = sum(map(len, self._acked))
         while progress.acked + progress.failed < sent and now() < until:  # noqa: ASYNC110  cheaper than events
             await asyncio.sleep(LINGER_S)
 
     async def _consume(self, tasks: asyncio.TaskGroup) -> None:
-        job, progress = self._job, self._progress
-        for (number, group), _ in itertools.product(enumerate(self._groups), range(job.members)):
-            take = partial(self._take, number)
-            tasks.create_task(GroupMember(Client(job, BUSY), group, take, progress).run())
+        job = self.job
+        for (number, group), at in itertools.product(enumerate(self._groups), range(job.members)):
+            tasks.create_task(self.consume(BUSY, group, slice(at, None, job.members), number))
         for number in range(job.idle):
             group = f"idle-{job.first}-{number // IDLE_GROUP_SIZE}"
-            tasks.create_task(
-                GroupMember(Client(job, EMPTY), group, lambda *_: None, progress).run()
-            )
+            share = slice(number % IDLE_GROUP_SIZE, None, IDLE_GROUP_SIZE)
+            tasks.create_task(self.consume(EMPTY, group, share, None))
             await asyncio.sleep(IDLE_APART_S)
+
+    def producer(self, topic: str, number: int) -> Sender:
+        """Return a new producer."""
+        return Producer(self.job, topic, number, self.text, self.progress)
+
+    async def consume(self, topic: str, group: str, share: slice, number: int | None) -> None:
+        """Be a member of a group, which has a ``number`` unless it is idle, until cancelled."""
+        take = (lambda *_: None) if number is None else partial(self._take, number)
+        await GroupMember(Client(self.job, topic), group, take, self.progress).run()
 
     def _take(
         self, group: int, _: int, records: bytes, batches: list[tuple[int, int, int, int]]
     ) -> None:
-        job, progress, now_ms = self._job, self._progress, int(time.time() * 1000)
+        job, progress, now_ms = self.job, self.progress, int(time.time() * 1000)
         read = progress.read[group]
         for _, count, _, end in batches:
             # A batch's last record stands for all of them. It ends with its value and one byte.
@@ -92,18 +121,18 @@ class _Clients:
             read += count
         progress.read[group] = read
 
-    def _new_producer(self) -> tuple[Producer, float]:
+    def _new_producer(self) -> tuple[Sender, float]:
         """Return a producer, and the time at which it is to be replaced."""
-        job = self._job
-        producer = Producer(job, BUSY, job.first + len(self._acked), self._text, self._progress)
+        job = self.job
+        producer = self.producer(BUSY, job.first + len(self._acked))
         self._acked.append(producer.acked)
         return producer, time.time() + (job.life_s * self._random.uniform(0.9, 1.1) or inf)
 
     async def _produce(self) -> None:
         """Hand each message to a random producer when it is due, with one timer for all."""
-        job, due, chance = self._job, time.time(), self._random
-        places: dict[int, tuple[Producer, float]] = {}
-        leaving: set[Producer] = set()
+        job, due, chance = self.job, time.time(), self._random
+        places: dict[int, tuple[Sender, float]] = {}
+        leaving: set[Sender] = set()
         while job.producers:
             moment, touched = time.time(), set()
             while due <= moment:
@@ -129,7 +158,7 @@ class _Clients:
             await asyncio.sleep(LINGER_S)
 
 
-def main(arguments: list[str]) -> None:
+def main(arguments: list[str], kind: type[Clients] = Clients) -> None:
     """Play the clients of the job that these arguments describe."""
     # By default, asyncio keeps 256 KiB for each connection with TLS.
     sslproto.SSLProtocol.max_size = TLS_BUFFER_BYTES
@@ -140,7 +169,7 @@ def main(arguments: list[str]) -> None:
     with suppress(ImportError):
         new_loop = import_module("uvloop").new_event_loop
     with asyncio.Runner(loop_factory=new_loop) as runner:
-        runner.run(_Clients(Job.of(arguments)).obey())
+        runner.run(kind(Job.of(arguments)).obey())
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ EMPTY_PARTITIONS, IDLE_GROUP_SIZE = 12, 4
 STAMP, TEXT_STARTS = struct.Struct(">IIq"), 4096
 MOST_BYTES, MOST_SERVERS, QUORUM_SERVERS = 900_000, 9, 3
 OWN_CLIENTS = (sys.executable, "-m", "woodpecker.bench.fleet.clients")
+NATIVE_CLIENTS = (sys.executable, "-m", "woodpecker.bench.fleet.native")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,10 +141,17 @@ class FleetPlan:
     checkouts: Sequence[Path | None] = (None,)
     up_flags: Sequence[str] = ()
 
+    @property
+    def is_native(self) -> bool:
+        """Whether the fleet and the light client use the native protocol."""
+        return tuple(self.program) == NATIVE_CLIENTS
+
     def __post_init__(self) -> None:
         check_checkouts([one for one in self.checkouts if one])
         if self.has_peer and self.fleet.servers > 1:
             raise InvalidRequest("Kafka runs as one node: leave out --peer, or set servers to 1")
+        if self.has_peer and self.is_native:
+            raise InvalidRequest("Kafka serves no native clients: leave out --peer or --client")
         if self.is_quorum and 1 < self.fleet.servers < QUORUM_SERVERS:
             raise InvalidRequest(f"mode quorum needs {QUORUM_SERVERS} servers or more")
 

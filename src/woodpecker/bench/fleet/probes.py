@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from math import inf
 
+from woodpecker.bench.fleet import native
 from woodpecker.bench.fleet.connection import API_VERSIONS, Address, Client, addresses_of, connect
 from woodpecker.bench.fleet.consumer import follow
 from woodpecker.bench.fleet.plan import LIGHT, STAMP, Job, Progress
@@ -24,11 +25,15 @@ class Probes:
 
     Beside one-shot producers, the light client's producer is replaced now and then, because a
     server that has too many sessions may refuse only new ones.
+
+    Args:
+        native_job: if the light client is to be a native one.
     """
 
-    def __init__(self, job: Job) -> None:
+    def __init__(self, job: Job, native_job: Job | None = None) -> None:
         self.progress = Progress()
         self._job = replace(job, size_bytes=STAMP.size)
+        self._native_job = native_job and replace(native_job, size_bytes=STAMP.size)
         self._pause_s = 0.0
         self._asked_at: dict[Address, float] = {}
         self._unread_ms: list[int] = []
@@ -39,7 +44,10 @@ class Probes:
             async with asyncio.TaskGroup() as tasks:
                 for address in addresses_of(self._job):
                     tasks.create_task(self._ping(address))
-                tasks.create_task(follow(client, {0: 0}, self._take))
+                if self._native_job is None:
+                    tasks.create_task(follow(client, {0: 0}, self._take))
+                else:
+                    tasks.create_task(native.follow(self._native_job, LIGHT, self._read_until))
                 tasks.create_task(self._produce())
 
     def take_pause_ms(self) -> float:
@@ -66,8 +74,10 @@ class Probes:
             await asyncio.sleep(LIGHT_S)
 
     async def _produce(self) -> None:
+        job = self._native_job or self._job
+        make = Producer if self._native_job is None else native.NativeProducer
         for number in itertools.count():
-            with closing(Producer(self._job, LIGHT, number, b"", self.progress)) as producer:
+            with closing(make(job, LIGHT, number, b"", self.progress)) as producer:
                 until = now() + (LIGHT_LIFE_S if self._job.one_shot else inf)
                 while now() < until:
                     self._unread_ms.append(int(time.time() * 1000))
@@ -79,7 +89,9 @@ class Probes:
 
     def _take(self, _: int, records: bytes, batches: list[tuple[int, int, int, int]]) -> None:
         # A record ends with its value and one byte.
-        newest_ms = STAMP.unpack_from(records, batches[-1][3] - 1 - STAMP.size)[2]
+        self._read_until(STAMP.unpack_from(records, batches[-1][3] - 1 - STAMP.size)[2])
+
+    def _read_until(self, newest_ms: int) -> None:
         now_ms = time.time() * 1000
         self.progress.latencies_ms += [now_ms - one for one in self._unread_ms if one <= newest_ms]
         self._unread_ms = [one for one in self._unread_ms if one > newest_ms]

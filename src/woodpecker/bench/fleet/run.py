@@ -163,14 +163,15 @@ async def _measure(
             size_bytes=fleet.size_bytes,
             one_shot=fleet.one_shot,
         )
+        native = replace(base, brokers=",".join(servers.members)) if plan.is_native else None
         async with AsyncExitStack() as stack:
             programs = []
-            for program, job in _shares(plan, base):
+            for program, job in _shares(plan, native or base):
                 argv = [*program, *(f"--{name}={value}" for name, value in asdict(job).items())]
                 programs.append(
                     _Program(await stack.enter_async_context(running(argv, stdin=PIPE)))
                 )
-            watch = _Watch(servers, programs, Probes(base), plan)
+            watch = _Watch(servers, programs, Probes(base, native), plan)
             async with aclosing(watch.run()) as rows:
                 async for row in rows:
                     yield row

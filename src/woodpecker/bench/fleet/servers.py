@@ -48,10 +48,14 @@ ssl.truststore.location={certificate}
 
 
 class Servers:
-    """The running servers. ``folder`` has their logs, and is removed with them."""
+    """The running servers. ``folder`` has their logs, and is removed with them.
+
+    ``site`` has the addresses for Kafka's clients, and ``members`` those for native ones.
+    """
 
     def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
         self.site, self.folder = Site(brokers=""), folder
+        self.members: list[str] = []
         self.processes: list[Process] = []
         self._stack = stack
         self._logs: dict[Process, Path] = {}
@@ -115,6 +119,7 @@ async def woodpecker(
             tls = {"tls-cert": str(certificate), "tls-key": str(key)}
         for number, port in enumerate(ports):
             flags = {"port": str(free_port()), "kafka": f"{HOST}:{port}", **tls}
+            servers.members.append(f"{HOST}:{flags['port']}")
             if count > 1:
                 flags |= {"advertise": HOST, "name": f"member-{number}"}
             if plan.is_quorum:

@@ -596,7 +596,7 @@ def lasting(
 def _measure_fleet(run: Run, other_loads: list[str]) -> None:
     """Run ``bench lasting`` with a fleet, which takes only some of that command's flags."""
     from woodpecker.bench.fleet import run as bench
-    from woodpecker.bench.fleet.plan import FLEETS, FleetPlan
+    from woodpecker.bench.fleet.plan import FLEETS, NATIVE_CLIENTS, OWN_CLIENTS, FleetPlan
     from woodpecker.bench.report import has_failed
 
     flags, source = run.ctx.params, run.ctx.get_parameter_source
@@ -607,11 +607,15 @@ def _measure_fleet(run: Run, other_loads: list[str]) -> None:
         raise InvalidRequest(f"--load {load!r}{flag}: choose one of {', '.join(names)}")
     if "rate" in given:
         raise InvalidRequest("a fleet's rate is in messages a second: give --fleet rate=N")
-    for name in sorted(given & {"client", "keep", "read_seconds", "slice_bytes", "connections"}):
+    for name in sorted(given & {"keep", "read_seconds", "slice_bytes", "connections"}):
         raise InvalidRequest(f"--{name.replace('_', '-')} does not apply to a fleet: leave it out")
+    programs = {"kafka": OWN_CLIENTS, "native": NATIVE_CLIENTS}
+    if (client := flags["client"]) not in programs:
+        raise InvalidRequest(f"--client {client!r}: choose one of {', '.join(programs)}")
     changes = [f"{name}={flags[name]}" for name in given & {"size", "partitions", "seconds"}]
     plan = FleetPlan(
         fleet=FLEETS[load].changed([*changes, *(flags["fleet"] or ())]),
+        program=programs[client],
         is_quorum=flags["quorum"],
         has_peer=flags["peer"],
         checkouts=[Path(one) for one in flags["checkout"] or ()] or [None],
