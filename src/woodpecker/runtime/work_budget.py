@@ -102,13 +102,3 @@ class WorkBudget:
             # An error of one must not leave the others waiting.
             if waiting:
                 self.charge(1)
-
-
-def at_once(steps: Generator[int, None, T]) -> T:
-    """Run all steps without a pause, where they are few or no client waits."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as end:
-            result: T = end.value
-            return result

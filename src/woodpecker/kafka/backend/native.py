@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 
 from woodpecker.codec.kafka_records import Packer, Record
-from woodpecker.runtime.work_budget import at_once
+from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.message_columns import pair_counts, steps_of

@@ -12,8 +12,8 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 
 
-def at_once(work: Steps[T]) -> T:
-    """Run all steps, and return the result."""
+def at_once(work: Generator[object, None, T]) -> T:
+    """Run all steps without a pause, where they are few or no client waits."""
     while True:
         try:
             next(work)

@@ -13,8 +13,9 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
-from woodpecker.runtime.work_budget import TURN_WORK, at_once
+from woodpecker.runtime.work_budget import TURN_WORK
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.steps import at_once
 
 VALUES_MAX = 2_500_000  # a batch within the limits of the service has fewer
 STEP_COUNT = 20_000  # the values that one step counts

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.unit.streaming.node.test_dense_native import columns
 
 from woodpecker.codec.kafka_records import HEADERS_MAX_COUNT
-from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming import frames
+from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.transport import grpc_bounds, grpc_frames
 from woodpecker.streaming.transport.grpc_frames import STREAMS

@@ -11,10 +11,10 @@ from woodpecker import Batch
 from woodpecker.client.batch import block_of, columns_of
 from woodpecker.codec.kafka_records import record_count
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.work_budget import at_once
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
 from woodpecker.streaming.core.read.filters import Common
+from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.message_columns import (
