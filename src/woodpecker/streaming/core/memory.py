@@ -137,13 +137,14 @@ class Line(Generic[Waiter]):
     Attributes:
         step_bytes: a reservation of any size is granted once this much is free. So nothing is too
             large to be served, and the part is exceeded by at most one reservation.
+        used_bytes: what its holders say that they really have. The caches give way to that.
         waiting: the ticket, the size and the waiter of each request. Tickets are unique.
     """
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.step_bytes = max(1, limit_bytes // 4)
-        self.held_bytes = 0
+        self.held_bytes = self.used_bytes = 0
         self.waiting: list[tuple[int, int, Waiter]] = []
         self._missed_bytes = 0
 

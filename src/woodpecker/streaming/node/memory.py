@@ -58,6 +58,9 @@ class _Watch(Struct):
 class MemoryBudget:
     """Counts what a node holds, and wakes the clients that wait for room. Use it on one event loop.
 
+    Args:
+        rounds_bytes: what the archive's rounds may reserve together, instead of their part [C434].
+
     Attributes:
         small_bytes: a connection may hold this much in responses without a reservation.
         portion_bytes: the most that a response of a queue should have now.
@@ -66,7 +69,7 @@ class MemoryBudget:
         reclaimed: how often a stalled client has lost what it held.
     """
 
-    def __init__(self, limit_bytes: int = DEFAULTS.budget_bytes) -> None:
+    def __init__(self, limit_bytes: int = DEFAULTS.budget_bytes, *, rounds_bytes: int = 0) -> None:
         self.limit_bytes = limit_bytes
         self.small_bytes = rules.small_bytes(limit_bytes)
         self.fit_bytes = limit_bytes // FIT_STEPS
@@ -77,9 +80,9 @@ class MemoryBudget:
         self.requests, self.responses, self._large = self._lines.values()
         slow_bytes = rules.part_bytes(limit_bytes, Purpose.SLOW_REQUESTS)
         self.slow_requests = self._lines[Purpose.SLOW_REQUESTS] = Line[Reservation](slow_bytes)
-        for purpose in (Purpose.ARCHIVING, Purpose.TIDYING):
-            self._lines[purpose] = Line(rules.part_bytes(limit_bytes, purpose))
-        self.archiving = self._lines[Purpose.ARCHIVING]
+        rounds_bytes = rounds_bytes or rules.part_bytes(limit_bytes, Purpose.ARCHIVING)
+        self.archiving = self._lines[Purpose.ARCHIVING] = Line[Reservation](rounds_bytes)
+        self._lines[Purpose.TIDYING] = Line(rules.part_bytes(limit_bytes, Purpose.TIDYING))
         # Large frames pass this line before ``requests``, so that a crowd of them leaves room there.
         self.large_frames = Line[Reservation](max(1, self.requests.limit_bytes // 2))
         self.frame_bytes = 0  # the part of ``requests`` that native frames hold
@@ -104,10 +107,12 @@ class MemoryBudget:
         lines = *self._lines.values(), self.large_frames
         return not self._watched and not any(line.held_bytes or line.waiting for line in lines)
 
-    async def acquire(self, purpose: Purpose, size_bytes: int) -> Reservation:
+    async def acquire(self, purpose: Purpose, size_bytes: int) -> WorkReservation:
         """Do the same as ``reserve``, for work that ends in another task. Release the result."""
         turn = asyncio.Event()
-        reservation = Reservation(self, lambda: purpose.value, turn.set, line=self._lines[purpose])
+        reservation = WorkReservation(
+            self, lambda: purpose.value, turn.set, line=self._lines[purpose]
+        )
         try:
             if not reservation.ask(size_bytes):
                 await turn.wait()
@@ -146,7 +151,8 @@ class MemoryBudget:
         return MemoryReport(budget_bytes=self.limit_bytes, parts=parts, waiters=waiters)
 
     def _held_bytes(self, purpose: Purpose) -> int:
-        held_bytes = self._lines[purpose].held_bytes if purpose in self._lines else 0
+        line = self._lines.get(purpose)
+        held_bytes = max(line.held_bytes, line.used_bytes) if line else 0
         for meter in self.meters[purpose]:
             held_bytes += meter()
         return held_bytes
@@ -339,3 +345,21 @@ class Reservation:
         """End the wait. Only the budget calls this."""
         self.is_waiting = False
         self._on_turn()
+
+
+class WorkReservation(Reservation):
+    """The memory of one piece of background work."""
+
+    _used_bytes = 0
+
+    def use(self, size_bytes: int) -> None:
+        """Count what the work holds now. Its last message can take it beyond its reservation."""
+        if size_bytes != self._used_bytes:
+            self._line.used_bytes += size_bytes - self._used_bytes
+            self._used_bytes = size_bytes
+            self._budget.fit_caches()
+
+    def release(self) -> None:
+        """Return the memory."""
+        self.use(0)
+        super().release()

@@ -18,6 +18,7 @@ from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.archive.pacing import most_uploads
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
@@ -592,9 +593,9 @@ class StreamingNode:
 
 def _tail_budget(settings: StreamSettings, observer: Observer) -> TailBudget:
     ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
-    return TailBudget(
-        settings.tail_bytes, ephemeral_bytes, observer, MemoryBudget(settings.budget_bytes)
-    )
+    rounds_bytes = most_uploads(settings) * settings.archive_object_bytes
+    memory = MemoryBudget(settings.budget_bytes, rounds_bytes=rounds_bytes)
+    return TailBudget(settings.tail_bytes, ephemeral_bytes, observer, memory)
 
 
 def _no_hello(frame: object) -> Refused:

@@ -32,7 +32,7 @@ from tests.unit.streaming.node.test_kafka import opened
 
 from woodpecker.errors import Unavailable
 from woodpecker.streaming import standalone
-from woodpecker.streaming.core.archive import overlap, pacing, timing
+from woodpecker.streaming.core.archive import overlap, timing
 from woodpecker.streaming.core.batch_meta import Delete, Keep
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.archive import archiver
@@ -84,7 +84,8 @@ async def held_log(monkeypatch, held=(0,), **settings):
         yield cluster, member, producing, uploads
     assert not leader.archive.pending
     assert leader.archive.figures.rounds == 0
-    assert leader.context.archive_budget.copying._value == pacing.most_uploads(leader.settings)
+    line = leader.context.budget.memory.archiving
+    assert (line.held_bytes, line.used_bytes, line.waiting) == (0, 0, [])
 
 
 async def a_round_each(producing, *values):

@@ -20,6 +20,7 @@ from woodpecker.streaming.node.archive.rounds import Goal, Round
 from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.memory import WorkReservation
 
 
 class Pipeline:
@@ -108,13 +109,13 @@ class Pipeline:
         pace = ArchivePace(leader.runtime, budget, Work.COPYING)
         with ExitStack() as stack:
             one = stack.enter_context(Round(leader, self._starts, pace, goal, unrecorded))
-            await budget.copying.acquire()
+            memory, size_bytes = leader.context.budget.memory, leader.settings.archive_object_bytes
+            reservation = await memory.acquire(Purpose.ARCHIVING, size_bytes)
             self._uploads += 1
             upload = stack.enter_context(ExitStack())
             upload.callback(self._end_upload)
-            memory, size_bytes = leader.context.budget.memory, leader.settings.archive_object_bytes
-            upload.callback((await memory.acquire(Purpose.ARCHIVING, size_bytes)).release)
-            await self._gather(one, scan)
+            upload.callback(reservation.release)
+            await self._gather(one, scan, reservation)
             held = stack.pop_all()
 
         def on_done(_: object) -> None:
@@ -129,9 +130,9 @@ class Pipeline:
         # Unlike a `finally` in the task, this also runs if it is cancelled before its first step.
         self._in_flight[-1].add_done_callback(on_done)
 
-    async def _gather(self, one: Round, scan: LogScan) -> None:
+    async def _gather(self, one: Round, scan: LogScan, memory: WorkReservation) -> None:
         try:
-            await one.gather(scan)
+            await one.gather(scan, memory)
         except Exception:
             # Otherwise the rounds before a damaged block would be given up at every attempt.
             await asyncio.gather(*self._in_flight, return_exceptions=True)
@@ -165,7 +166,6 @@ class Pipeline:
         self._on_recorded()
 
     def _end_upload(self) -> None:
-        self._leader.context.archive_budget.copying.release()
         self._uploads -= 1
         self._changed.set()
 
