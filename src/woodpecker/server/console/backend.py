@@ -14,6 +14,7 @@ from woodpecker.client.client import Client
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.history import Recorder
@@ -50,6 +51,7 @@ class View:
         hosts: the host names under which the console may be opened, besides localhost.
         is_remote: whether other machines can reach it, in which case it insists on a login.
         schema_registry: the registry with which messages are decoded. No request can name another.
+        scheduler: returns the one in which requests take turns, or None if there is none yet.
     """
 
     store: Callable[[], Awaitable[Client]]
@@ -63,6 +65,7 @@ class View:
     hosts: frozenset[str] = frozenset()
     is_remote: bool = False
     schema_registry: SchemaRegistry | None = None
+    scheduler: Callable[[], Scheduler | None] = lambda: None
 
 
 class Backend:

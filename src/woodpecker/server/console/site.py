@@ -25,6 +25,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
@@ -39,6 +40,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.requests import Locate
 
 ANSWER_S = 30.0
+REQUEST_US = 1_000  # including the time of its thread, during which the event loop cannot run
 EVENT_MS = 250.0  # between two events of the live tail
 SILENT_EVENTS = 20  # then a comment finds out whether the reader is still there
 
@@ -199,6 +201,7 @@ class Visit:
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
         """Return the response or the live tail. Raises: AccessDenied, or the route's error."""
+        await self._wait_for_turn()
         self._visitor = await self._backend.reception.greet(self._shown)
         VISITOR.set(self._visitor)
         if visiting_user() and possible_topic(self._channel):
@@ -217,6 +220,7 @@ class Visit:
     async def look(self, live: LiveTail) -> Tail | None:
         """Wait briefly and return new events. Raises: AccessDenied: the permission was revoked."""
         await self._backend.runtime.sleep_ms(EVENT_MS)
+        await self._wait_for_turn()
         self._check()
         return live.take()
 
@@ -226,6 +230,10 @@ class Visit:
             context, self._context = self._context, None
             if context is not None:
                 await context.__aexit__(None, None, None)
+
+    async def _wait_for_turn(self) -> None:
+        if (scheduler := self._backend.view.scheduler()) is not None:
+            await scheduler.turn(Kind.OTHER, REQUEST_US)
 
     async def _resolve(self) -> None:
         """Find what a name like ``orders:1`` opens: a partition, or a channel of its own."""

@@ -26,6 +26,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
 from woodpecker.server.console.login import UsersOnly
@@ -271,6 +272,11 @@ class StreamingRole:
             raise Unavailable("this process is still starting: try again")
         return UsersOnly(self.member.authorizer)
 
+    def scheduler(self) -> Scheduler | None:
+        """Return the scheduler of the process's node, or None if that is not running."""
+        node = None if self.member is None else self.member.node
+        return None if node is None else node.scheduler
+
     async def connect_to_all(self) -> StreamingClient:
         """Return an unopened client that reaches every member of the service.
 
@@ -407,6 +413,7 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         hosts=role.console_hosts,
         schema_registry=role.schema_registry,
         is_remote=not is_loopback(base.http[0]),
+        scheduler=role.scheduler,
     )
     console = Console(
         view, process.runtime, closed=_why_closed(view, base.http[0], has_tls=base.http_tls)

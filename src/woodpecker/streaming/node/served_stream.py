@@ -8,8 +8,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from functools import partial
+from math import inf
 from typing import Generic, TypeVar
 
+from woodpecker.runtime.scheduler import Account, Kind
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import Closed, Moved
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -19,6 +21,10 @@ from woodpecker.streaming.ports import PromptStream, Stream
 
 Down = TypeVar("Down")
 Up = TypeVar("Up")
+
+# A turn takes several iterations of the event loop, so one frame in each would be too slow. A stream
+# that needs its next turn within this time also pays for further frames, up to that cost.
+BUSY_MS, MOST_AHEAD_US = 50, 1_000
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -35,6 +41,9 @@ class ServedStream(ABC, Generic[Down, Up]):
         self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
         self._outbox = Outbox(stream, leader.context.budget.memory)
         self._receiving: asyncio.Task[None] | None = None
+        self._scheduler, self._account = leader.context.scheduler, Account()
+        self._prepaid_us = self._ahead_us = 0
+        self._turn_ms = -inf  # when its last turn began
 
     def leave(self, last: Moved) -> None:
         """End the stream because the leader has stopped."""
@@ -66,6 +75,24 @@ class ServedStream(ABC, Generic[Down, Up]):
             _log.error("a %s stream of %s failed", self._kind, self._leader.name, exc_info=error)
             self._stream.cut()
         self._outbox.end()
+
+    def _start_at_once(self, kind: Kind, cost_us: int) -> bool:
+        """Pay for a frame if it need not wait for a turn. Otherwise return False."""
+        if self._scheduler.has_room:
+            self._scheduler.charge(kind, cost_us, self._account)
+        elif self._prepaid_us >= cost_us:
+            self._prepaid_us -= cost_us
+        else:
+            return False
+        return True
+
+    async def _wait_for_turn(self, kind: Kind, cost_us: int) -> None:
+        """Wait until a frame may be handled that could not start at once [C730]."""
+        clock = self._leader.runtime.monotonic_ms
+        is_busy = clock() - self._turn_ms < BUSY_MS
+        self._ahead_us = min(2 * self._ahead_us + cost_us, MOST_AHEAD_US) if is_busy else 0
+        await self._scheduler.turn(kind, cost_us + self._ahead_us, self._account)
+        self._prepaid_us, self._turn_ms = self._ahead_us, clock()
 
     def _receiver(self) -> Callable[[], Awaitable[Up | None]]:
         """Return the function that gives the next frame which ``_take_at_once`` has not taken."""

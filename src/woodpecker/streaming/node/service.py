@@ -14,7 +14,7 @@ from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
@@ -86,6 +86,8 @@ from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 Reply = TypeVar("Reply")
+
+STREAM_US = 1_000  # to accept a stream, and later to end it
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -438,6 +440,7 @@ class StreamingNode:
         forwarding: type[ForwardingProduce | ForwardingConsume | ForwardingWork],
     ) -> None:
         """Serve a stream, and forward for a client that does not know all splits of the log."""
+        await self.scheduler.turn(Kind.LOGIN, STREAM_US)
         leader = self._leader_for(hello)
         if hello.splits >= len(leader.sequencer.fold.ceded):
             await served(leader, stream).run()

@@ -34,7 +34,8 @@ class FramePipes:
         encode: returns the bytes, or the steps that lead to them.
         decode: returns the frame, or None for one that may be ignored.
         decoding: does the same in steps.
-        encoding_work: is shared by the streams of a server, because one batch may go to them all.
+        budgets: for encoding and for decoding. The streams of a server share the first, because
+            one batch may go to them all.
     """
 
     def __init__(
@@ -43,14 +44,14 @@ class FramePipes:
         encode: Callable[[Any], bytes | Generator[int, None, bytes]],
         decode: Callable[[Any], Any],
         decoding: Callable[[Any], Generator[int, None, Any]] | None = None,
-        encoding_work: WorkBudget | None = None,
+        budgets: tuple[WorkBudget, WorkBudget] | None = None,
     ) -> None:
         self.out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self.into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self._encode = encode
         self._decode = decode
-        self._decoding, self._decoding_work = decoding, WorkBudget()
-        self._encoding_work = encoding_work or WorkBudget()
+        self._decoding = decoding
+        self._encoding_work, self._decoding_work = budgets or (WorkBudget(), WorkBudget())
         self._is_writing = self._has_ended = False
         self._written = asyncio.Event()
 

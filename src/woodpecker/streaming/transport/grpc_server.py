@@ -20,6 +20,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
@@ -40,7 +41,6 @@ from woodpecker.streaming.transport.grpc_frames import (
     SERVICES,
     STREAMS,
     UNARY,
-    StreamMethod,
     UnaryMethod,
 )
 from woodpecker.streaming.transport.grpc_identity import decode_caller
@@ -129,6 +129,7 @@ class GrpcServer:
         if direct_port is not None:
             await self._direct.listen(self.address, direct_port)
         self._services = services
+        self._encoding_work = WorkBudget(services.scheduler, Kind.FOLLOW)
         self._authorizer = services.authorizer or self._authorizer
         self._stop_watching = self._authorizer.watch(self._recheck_permissions)
         names = (*(service.full_name for service in SERVICES), reflection.SERVICE_NAME)
@@ -191,9 +192,10 @@ class GrpcServer:
     async def answer(
         self, method: UnaryMethod, data: bytes, context: grpc.aio.ServicerContext[Any, Any]
     ) -> Any:
-        """Serve a unary call. The request runs to its end even if the caller cancels."""
+        """Serve a unary call. Once it has its turn, it runs to its end even if the caller cancels."""
         try:
             request = method.decode_request(method.parse_request(data))
+            await self._services.wait_for_turn(request)
             task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
             task.add_done_callback(mark_error_seen)  # the caller may be gone by then
             return method.encode_reply(await asyncio.shield(task))
@@ -220,7 +222,10 @@ class GrpcServer:
         self, kind: StreamKind, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         route = GrpcRoute(context, self.settings, is_client=False)
-        end = _ServerEnd(route, STREAMS[kind], kind, self.settings.request_ms, self._encoding_work)
+        down, up = STREAMS[kind].down, STREAMS[kind].up
+        budgets = self._encoding_work, WorkBudget(self._services.scheduler)
+        pipes = FramePipes(kind, down.encode_or_steps, up.read, up.reading, budgets)
+        end = _ServerEnd(route, pipes, kind, self.settings.request_ms)
         self._made += 1
         number = self._made
         self._ends[number] = end
@@ -255,16 +260,12 @@ class GrpcServer:
 class _ServerEnd:
     """The server's end of a stream, which stays usable after its gRPC call is cancelled."""
 
-    def __init__(
-        self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int, work: WorkBudget
-    ) -> None:
+    def __init__(self, route: GrpcRoute, pipes: FramePipes, what: str, first_ms: int) -> None:
         self.principal: Principal = PRINCIPAL.get()
         self._route = route
         self._what = what
         self._first_ms = first_ms
-        self._pipes = FramePipes(
-            what, method.down.encode_or_steps, method.up.read, method.up.reading, work
-        )
+        self._pipes = pipes
         self._out, self._into = self._pipes.out, self._pipes.into
         self.offer, self.receive_or_pass = self._pipes.offer, self._into.take
 

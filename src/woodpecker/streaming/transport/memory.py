@@ -287,6 +287,7 @@ async def _answer(services: Services, stream: MemoryStream[Any, Any]) -> None:
     try:
         request = await stream.receive()
         if request is not None:
+            await services.wait_for_turn(request)
             await stream.send(await services.answer(request))
     except Refused as error:
         stream.end(error)

@@ -21,12 +21,25 @@ from woodpecker.streaming.ports import (
     ManagerServer,
     Stream,
 )
-from woodpecker.streaming.requests import Prove, Proven, Reach, Reached, Request
+from woodpecker.streaming.requests import (
+    CommitCursor,
+    OpenCursor,
+    Prove,
+    Proven,
+    Reach,
+    Reached,
+    Request,
+)
 
 Reply = TypeVar("Reply")
 Serve = Callable[[Stream[Any, Any]], Awaitable[None]]
 
 REQUEST_US = 200  # what remains of a unary call once its transport has received it
+_KINDS: dict[type, Kind] = {
+    **dict.fromkeys(HANDLER_REQUESTS, Kind.OTHER),
+    OpenCursor: Kind.GROUP,
+    CommitCursor: Kind.COMMIT,
+}
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -79,6 +92,11 @@ class Services:
             return self.assignment.discover
         raise not_served(kind)
 
+    async def wait_for_turn(self, request: Request[Reply]) -> None:
+        """Wait until ``answer`` may be called. A request that is cancelled here is dropped [C731]."""
+        if self.scheduler is not None and (kind := _KINDS.get(type(request))):
+            await self.scheduler.turn(kind, REQUEST_US)
+
     async def answer(self, request: Request[Reply]) -> Reply:
         """Return the reply to a unary request, within the permissions of ``PRINCIPAL``.
 
@@ -98,8 +116,6 @@ class Services:
             if self.reach is not None and isinstance(request, Reach):
                 return await self.reach(request)  # type: ignore[return-value]
             if self.handler is not None and kind in HANDLER_REQUESTS:
-                if self.scheduler is not None:
-                    await self.scheduler.turn(Kind.OTHER, REQUEST_US)
                 return await self.handler.handle(request)
             if self.manager is not None and kind in MANAGER_REQUESTS:
                 return await self.manager.manage(request)

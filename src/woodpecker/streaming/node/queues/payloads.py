@@ -73,7 +73,7 @@ class Payloads:
         self._sizes: dict[Chunk, int] = {}  # the first is evicted first
         self._unpacked: dict[Chunk, int] = {}  # their added bytes, and the last was used last
         self._unpacked_bytes = 0
-        self._work = WorkBudget()
+        self._work = WorkBudget(leader.listeners.scheduler)
         self._reads: dict[str, asyncio.Task[None]] = {}
         self._ahead = (0, NO_PLACE)  # the offset up to which it has read ahead, and the seq there
         self._retry_ms = 0

@@ -290,7 +290,7 @@ async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
     meta, body = batch.meta, batch.meta.column.body
     if isinstance(body, Data) and body.txn < 0:
         if not batch.is_ready:
-            await WorkBudget().run(batch.decode())
+            await WorkBudget(serving.listeners.scheduler).run(batch.decode())
         return plain_delivery(meta, batch)
     first = body.txn if isinstance(body, Data) else meta.seq
     assembly: Assembly[LogBatch] = Assembly(
@@ -305,7 +305,7 @@ async def delivery_of(serving: Serving, batch: LogBatch) -> Delivery[LogBatch]:
     if delivery is None:
         where = f"seq {meta.seq}"
         raise Corrupt(f"the batch at {where} has an offset but no messages", where=where)
-    await WorkBudget().run(decoding(delivery))
+    await WorkBudget(serving.listeners.scheduler).run(decoding(delivery))
     return await _joined(serving, delivery) if delivery.is_joined else delivery
 
 
@@ -321,7 +321,7 @@ async def _content(serving: Serving, piece: Piece[LogBatch]) -> LogBatch:
 
 async def _joined(serving: Serving, delivery: Delivery[LogBatch]) -> Delivery[LogBatch]:
     """Return the delivery with the whole message in its first piece, and nothing in the others."""
-    work = WorkBudget()
+    work = WorkBudget(serving.listeners.scheduler)
 
     async def messages_of(piece: Piece[LogBatch]) -> Messages:
         return await work.run((await _content(serving, piece)).decode())

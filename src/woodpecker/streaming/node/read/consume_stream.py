@@ -8,6 +8,7 @@ from dataclasses import field, replace
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.access.permissions import Action
@@ -26,6 +27,7 @@ FULL_MS = 1_000
 _log = logging.getLogger("woodpecker.streaming")
 
 PROGRESS_MS = 1000.0  # the interval of Progress frames when no data flows
+SUBSCRIBE_US, PROGRESS_US = 200, 100  # the time of each on the event loop
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -99,6 +101,8 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 case frames.Subscribe():
                     # A client that does not read its responses must not make the outbox grow.
                     await self._outbox.wait_below(most_bytes)
+                    if not self._start_at_once(Kind.GROUP, SUBSCRIBE_US):
+                        await self._wait_for_turn(Kind.GROUP, SUBSCRIBE_US)
                     leader = self._leader
                     await self._channel_authorizer.look_up(
                         leader.context.catalog, leader.sequencer.fold, frame.vcid
@@ -261,6 +265,8 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         while True:
             idle_ms = self._leader.settings.idle_signal_ms
             await runtime.sleep_ms(idle_ms if self._is_quick else PROGRESS_MS)
+            kind = Kind.FOLLOW if self._is_quick else Kind.EMPTY_ANSWER
+            await self._scheduler.turn(kind, PROGRESS_US + len(self._places))
             consumers = [p.consumer for p in self._places.values() if p.consumer is not None]
             if any(consumer.has_stop for consumer in consumers):
                 self._check_stops(consumers)

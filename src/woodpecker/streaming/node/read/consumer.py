@@ -14,7 +14,7 @@ and skips aborted batches. The node does this, so that clients of every version 
 A quota on reading pauses a consumer in the same way. It counts the messages that a filter leaves
 out too, because reading them costs as much [C310].
 
-So does a lack of memory, which ``consumer_memory.py`` explains.
+So does a lack of memory, which ``consumer_memory.py`` explains, and a lack of time in the scheduler.
 """
 
 from __future__ import annotations
@@ -57,6 +57,8 @@ from woodpecker.streaming.node.serving import Serving
 # A consumer pauses reading the log while this much is waiting in its stream's outbox.
 OUTBOX_BYTES = 1 << 20
 RUN_US = 1_000  # the cost of sending a run of the log, or a block of the archive
+# Sending a batch takes about this long, and a microsecond more for so many bytes.
+SEND_US, BYTES_PER_US = 50, 512
 _DECIDED = (Visibility.COMMITTED, Visibility.ABORTED)
 
 
@@ -120,7 +122,9 @@ class ServedConsumer:
         self._is_completing = False
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
+        self._scheduler = serving.listeners.scheduler
         self._is_turn_scheduled = False
+        self._turn_us = 0  # what is left of its present turn
         self._quota = Reader(self._on_quota_turn, program)
         channel = serving.sequencer.fold.vchannels.get(wish.vcid)
         name = channel.name if channel else serving.name
@@ -135,7 +139,7 @@ class ServedConsumer:
     def start(self) -> None:
         """Start in the tail buffer if possible, and otherwise in the archive or the log."""
         if self._reader.attach():
-            self._turn()
+            self._continue()
         else:
             self._read_log(None)
 
@@ -164,7 +168,7 @@ class ServedConsumer:
         if self._task is not None:
             self._wake.set()
         elif not self._reader.is_at_tail:
-            self._turn()
+            self._continue()
 
     def _on_quota_turn(self) -> None:
         self._unpark()
@@ -284,15 +288,28 @@ class ServedConsumer:
         # Every consumer of the log sees each Grant, which costs no quota.
         if slot.vcid != self.vcid:
             return self._credit > 0
-        content = slot.content
-        return self._has_credit and (content is None or self._has_memory(content.size_bytes))
+        if not self._has_credit:
+            return False
+        if (content := slot.content) is None:
+            return True
+        if not self._scheduler.has_room and self._turn_us <= 0:
+            self._schedule_turn()
+            return False
+        cost_us = SEND_US + content.size_bytes // BYTES_PER_US
+        self._turn_us -= cost_us
+        self._scheduler.charge(Kind.FOLLOW, cost_us)
+        return self._has_memory(content.size_bytes)
 
     def _charge(self, size_bytes: int) -> None:
         self._quota.charge(self._serving.read_rates(self.vcid), size_bytes)
 
-    def _turn(self) -> None:
-        """Send from the tail buffer until the credit, the buffer or the turn runs out."""
-        self._is_turn_scheduled = False
+    def _take_turn(self) -> None:
+        self._is_turn_scheduled, self._turn_us = False, RUN_US
+        self._continue()
+        self._turn_us = 0
+
+    def _continue(self) -> None:
+        """Send from the tail buffer until the credit, the buffer or the time runs out."""
         self._send_from_tail()
         if self._memory.size_bytes:
             self._settle_memory()
@@ -316,12 +333,14 @@ class ServedConsumer:
         elif reader.is_at_tail:
             self.check_stop(self._serving.sequencer.signal)
         else:
+            # It has passed many slots, even if it has sent none of them.
+            self._scheduler.charge(Kind.FOLLOW, RUN_US)
             self._schedule_turn()
 
     def _schedule_turn(self) -> None:
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
-            asyncio.get_running_loop().call_soon(self._turn)
+            self._scheduler.join(Kind.FOLLOW, self._take_turn)
 
     def _take_slot(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
         """Take in a slot, or return False if the consumer cannot pass it in the tail buffer now."""
@@ -539,7 +558,7 @@ class ServedConsumer:
             self._task = self._pending = None
             self._memory.release()
             self._serving.count_reading(-1)
-        self._turn()
+        self._continue()
 
     async def _catch_up(self) -> bool:
         """Read until the consumer has attached or ended, or return False to be called again."""
@@ -555,7 +574,7 @@ class ServedConsumer:
                 self._memory.release()
             while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
-                await self._serving.listeners.scheduler.turn(Kind.CATCH_UP, RUN_US)
+                await self._scheduler.turn(Kind.CATCH_UP, RUN_US)
                 await self._wait_to_read()
                 if reader.is_in_archive:
                     await self._send_block()

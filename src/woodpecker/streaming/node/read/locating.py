@@ -61,35 +61,35 @@ async def position_at(serving: Serving, vcid: int, offset: int) -> Position:
 
 async def last_between(serving: Serving, vcid: int, first: int, end: int) -> Position | None:
     """Return the position of the last message in a range of offsets that was not aborted."""
-    last, step = None, 2
+    last, step, budget = None, 2, WorkBudget(serving.listeners.scheduler)
     # A channel can only be read forwards, so this takes ever longer steps back over a gap.
     while last is None and first < end:
         begin = max(first, end - step)
         async for batch in OffsetReader(serving, vcid, begin, end, committed=True).batches():
-            if (offset := await _last_below(batch, end)) is not None:
+            if (offset := await _last_below(batch, end, budget)) is not None:
                 last = batch.position_at(offset)
         end, step = begin, step * 8
     return last
 
 
-async def _last_below(batch: NumberedBatch, end: int) -> int | None:
+async def _last_below(batch: NumberedBatch, end: int, budget: WorkBudget) -> int | None:
     source, bound = batch.source, end - batch.offset
     if batch.end <= end:
         return batch.end - 1
     if not isinstance(source, Entry) and source.has_gaps:
-        indexes = await _indexes_near(source.messages.payloads[0], bound - 1)
+        indexes = await _indexes_near(source.messages.payloads[0], bound - 1, budget)
     elif not isinstance(source, Entry) or source.messages == source.span:
         return end - 1
     elif source.kind == KAFKA:
-        indexes = await _indexes_near(source.payloads[0], bound - 1)
+        indexes = await _indexes_near(source.payloads[0], bound - 1, budget)
     else:
         indexes = source.indexes or range(source.messages)
     return max((batch.offset + index for index in indexes if index < bound), default=None)
 
 
-async def _indexes_near(batch: bytes, index: int) -> Sequence[int]:
+async def _indexes_near(batch: bytes, index: int, budget: WorkBudget) -> Sequence[int]:
     """Return the indexes of the last part of a Kafka batch that begins at or before ``index``."""
-    unpacker, budget = Unpacker(batch), WorkBudget()
+    unpacker = Unpacker(batch)
     for work in unpacker.opening:
         await budget.spend(work)
     return unpacker.messages(unpacker.parts_from(index)[0])[1]

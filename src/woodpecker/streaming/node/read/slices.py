@@ -24,6 +24,7 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.work_budget import WorkBudget
@@ -154,6 +155,7 @@ class Slices:
         budget: TailBudget,
         prove: Callable[[], Awaitable[None]],
         on_corrupt: Callable[[Corrupt], None],
+        scheduler: Scheduler,
     ) -> None:
         self.size_bytes = 0
         self.read_bytes: Counter[int] = Counter()
@@ -161,6 +163,7 @@ class Slices:
         self._fold = fold
         self._runtime = runtime
         self._budget = budget
+        self._scheduler = scheduler
         self._prove = prove
         self._on_corrupt = on_corrupt
         self._number = budget.join(self)
@@ -343,7 +346,8 @@ class Slices:
         of = slices[number]
         start = of.index_bytes + info.at
         data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
-        entries = await WorkBudget().run(decoding_block(data, info, self._store.where(of)))
+        steps = decoding_block(data, info, self._store.where(of))
+        entries = await WorkBudget(self._scheduler, Kind.CATCH_UP).run(steps)
         if info.raw_bytes >= LARGE_BYTES:
             # A large entry ends its block. Slow readers hold its payloads longer than the block.
             entries[-1].payloads = self._large_payloads.adopt((of, info.at), entries[-1].payloads)

@@ -31,7 +31,7 @@ class TailListeners:
 
     Attributes:
         by_vcid, watchers: those of each channel that has any. Do not change them.
-        scheduler: gives turns to the consumers that have fallen behind.
+        scheduler: gives turns to the consumers and to other readers.
     """
 
     def __init__(self, scheduler: Scheduler | None = None) -> None:

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.scheduler import Account, Kind
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
@@ -60,6 +60,8 @@ LATER_MS = 100
 PRODUCER_MAX_CHARS = 200
 # A batch takes about this long on the event loop, and a microsecond more for so many bytes.
 BATCH_US, BYTES_PER_US = 60, 256
+ATTACH_US = 60
+STAND_IN_S = 0.3  # well below the shortest keep-alive of a transaction
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +92,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
-        self._scheduler, self._account = leader.context.scheduler, Account()
+        self._is_queued = False
+        self._standing_in: asyncio.TimerHandle | None = None
         self._work = WorkBudget(self._scheduler)
         self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
@@ -111,6 +114,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         finally:
             if self._memory is not None:
                 self._memory.on_delay = int
+            if self._standing_in is not None:
+                self._standing_in.cancel()
             await cancel_and_wait(self._receiving, self._proving)
 
     # --- notifications from the leader ---
@@ -144,6 +149,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 case frames.Batch():
                     await self._batch_after_waits(frame)
                 case frames.Attach():
+                    await self._take_turn(Kind.OTHER, ATTACH_US)
                     self._attach(frame)
                 case frames.KeepAlive():
                     self._keep_alive(frame)
@@ -159,23 +165,26 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         leader = self._leader
         if (
             type(frame) is not frames.Batch
-            or not self._scheduler.has_room
+            or not (self._scheduler.has_room or self._prepaid_us)
             or self._unanswered_bytes > CREDIT_BYTES
             or self._outbox.size_bytes >= CREDIT_BYTES
             or self._channel_authorizer.problem(Action.WRITE, leader.sequencer.fold, frame.vcid)
         ):
             return False
         prepared, now = prepare(frame.messages, leader.settings), leader.sequencer.read_clock()
-        if prepared is None or not leader.has_room(prepared.cost_bytes, now):
+        if (
+            prepared is None
+            or not leader.has_room(prepared.cost_bytes, now)
+            or not self._start_at_once(Kind.PRODUCE, _cost_us(prepared))
+        ):
             return False
-        self._scheduler.charge(Kind.PRODUCE, _cost_us(prepared), self._account)
         self._batch(frame, prepared, now, None)
         return True
 
     async def _batch_after_waits(self, batch: frames.Batch) -> None:
         leader, authorizer = self._leader, self._channel_authorizer
         prepared = prepare(batch.messages, leader.settings) or await self._prepare(batch.messages)
-        await self._scheduler.turn(Kind.PRODUCE, _cost_us(prepared), self._account)
+        await self._take_turn(Kind.PRODUCE, _cost_us(prepared))
         fold = leader.sequencer.fold
         if authorizer.is_undecided(Action.WRITE, fold, batch.vcid):
             await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
@@ -189,6 +198,21 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             self._keep_all_alive()
             await self._work.spend(0)
         return prepared
+
+    async def _take_turn(self, kind: Kind, cost_us: int) -> None:
+        if self._start_at_once(kind, cost_us):
+            return
+        self._is_queued = True
+        if self._standing_in is None and self._leader.sequencer.fold.open:
+            self._stand_in()
+        await self._wait_for_turn(kind, cost_us)
+        self._is_queued = False
+
+    def _stand_in(self) -> None:
+        """Keep its transactions from expiring because of the scheduler's queue [C730]."""
+        self._keep_all_alive()
+        later = asyncio.get_running_loop().call_later
+        self._standing_in = later(STAND_IN_S, self._stand_in) if self._is_queued else None
 
     def _keep_all_alive(self) -> None:
         """Stand in for the client's signs of life, which wait behind a batch that is delayed here."""
