@@ -5,19 +5,23 @@ from __future__ import annotations
 from contextlib import suppress
 
 import pytest
+from tests.unit.kafka.service_kit import a_service
 from tests.unit.streaming.node.kit import P, a_cluster
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition, opened
 from tests.unit.streaming.node.test_metrics import Collector
 
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.ports import Connection, KafkaRefusal
+from woodpecker.kafka.wire import transaction_admin_api as admin_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.names import Gauge
+from woodpecker.runtime.work_budget import TURN_WORK, WorkBudget
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.batch_meta import Create
 from woodpecker.streaming.core.memory import SHARES, Purpose
 from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.write import session_room
 from woodpecker.streaming.core.write.session_room import SESSION_BYTES
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -69,6 +73,38 @@ async def test_the_hard_limit_is_logged_once_and_ends_when_producers_are_no_long
         await partition._leader.runtime.sleep_ms(16 * 60_000)
         assert await first_batch(partition, 40) == 40
         assert len(partition._leader.sequencer.fold.kafka_sessions) == 10
+
+
+@on_virtual_time
+async def test_an_idle_topic_gives_its_sessions_back_and_their_producers_continue(monkeypatch):
+    monkeypatch.setattr(session_room, "LEAST_SWEPT", 5)
+    async with one_partition(sessions_per_pchannel=10) as (_, _, partition):
+        assert await admitted(partition, range(40)) == 40
+        leader = partition._leader
+        await leader.runtime.sleep_ms(15 * 60_000)
+        assert len(leader.sequencer.fold.kafka_sessions) == 40
+        await leader.runtime.sleep_ms(60_000)
+        assert len(leader.sequencer.fold.kafka_sessions) == 9
+        assert await partition.produce(new_batch(b"v", producer=0, sequence=1), Connection()) == 40
+
+
+@on_virtual_time
+async def test_many_producers_are_described_in_steps(monkeypatch):
+    longest, charge = [0], WorkBudget.charge
+
+    def note(budget, work):
+        longest.append(work)
+        charge(budget, work)
+
+    async with a_service() as service:
+        await (client := service.connect()).create("t")
+        partition = await service.context.partitions.open("t", 0)
+        assert await admitted(partition, range(2_500)) == 2_500
+        monkeypatch.setattr(WorkBudget, "charge", note)
+        asked = [admin_api.ProducersTopic(name="t", partition_indexes=[0])]
+        (found,) = (await client.ask(admin_api.DescribeProducersRequest(topics=asked))).topics
+        assert [one.producer_id for one in found.partitions[0].active_producers] == [*range(2_500)]
+        assert max(longest) < 2 * TURN_WORK < 3 * 2_500 < sum(longest)
 
 
 @on_virtual_time

@@ -5,8 +5,9 @@ A user sees and aborts the transactions of the transactional ids that they may u
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Sequence
 from functools import partial
+from typing import cast
 
 from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
@@ -14,13 +15,17 @@ from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
+from woodpecker.kafka.wire.encoded import Encoded
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.tables import Part, writer
 from woodpecker.runtime.waves import in_pool
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 
 AT_ONCE = 64  # partitions that share a proof of ownership
+PRODUCERS_A_STEP = 1_000
 # The states by phase, and by whether the outcome is a commit.
 _STATES = {
     Phase.EMPTY: (wire.EMPTY, wire.EMPTY),
@@ -138,33 +143,36 @@ async def describe_producers(
             allowed += keys
     if allowed:
         found |= await _back_end(context).producers(allowed)
-    topics = [
-        wire.ProducersTopicResponse(
-            name=name, partitions=list(map(partial(_producers, found, name), indexes))
-        )
-        for name, indexes in asked.items()
-    ]
+    topics, budget = [], WorkBudget(context.scheduler)
+    for name, indexes in asked.items():
+        partitions = [await budget.run(_producers(found.pop((name, at)), at)) for at in indexes]
+        topics.append(wire.ProducersTopicResponse(name=name, partitions=partitions))
     return wire.DescribeProducersResponse(topics=topics)
 
 
 def _producers(
-    found: Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal], topic: str, index: int
-) -> wire.ProducersPartitionResponse:
-    states = found[topic, index]
+    states: Sequence[ProducerState] | KafkaRefusal, index: int
+) -> Generator[int, None, wire.ProducersPartitionResponse]:
+    """Encode a partition's producers in steps, because there may be a million."""
     if isinstance(states, KafkaRefusal):
         return wire.ProducersPartitionResponse(
             partition_index=index, error_code=states.reason, error_message=states.message
         )
-    producers = [
-        wire.ActiveProducer(
-            producer_id=one.producer,
-            producer_epoch=one.epoch,
-            last_sequence=one.last_sequence,
-            last_timestamp=one.last_ms,
-            current_txn_start_offset=one.open_offset,
-        )
-        for one in states
-    ]
+    write, encoded = writer(wire.ActiveProducer, 0, is_flexible=True), []
+    for first in range(0, len(states), PRODUCERS_A_STEP):
+        parts: list[Part] = []
+        for one in (some := states[first : first + PRODUCERS_A_STEP]):
+            producer = wire.ActiveProducer(
+                producer_id=one.producer,
+                producer_epoch=one.epoch,
+                last_sequence=one.last_sequence,
+                last_timestamp=one.last_ms,
+                current_txn_start_offset=one.open_offset,
+            )
+            write(parts, producer)
+        encoded.append(b"".join(parts))
+        yield len(some)
+    producers = cast("Sequence[wire.ActiveProducer]", Encoded(len(states), encoded))
     return wire.ProducersPartitionResponse(partition_index=index, active_producers=producers)
 
 

@@ -10,6 +10,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import SEQUENCES
@@ -169,12 +170,17 @@ class LedTransactions:
             return self._partitions.leader_of(topic, index), vcid
 
 
+# The work of looking through a portion of a log's sessions, and of describing one of them.
+PORTION_WORK, SESSION_WORK = 25, 2
+
+
 async def _producers_in(
     leader: PchannelLeader, vcids: Iterable[int]
 ) -> dict[int, list[ProducerState]]:
     found: dict[int, list[ProducerState]] = {vcid: [] for vcid in vcids}
-    for vcid, states in found.items():
-        for producer, session in leader.sequenced.producers(vcid).items():
+    budget = WorkBudget(leader.context.scheduler)
+    for portion in leader.sequenced.producers(found):
+        for (vcid, producer), session in portion:
             txn = leader.sequenced.open_transaction(vcid, producer)
             state = ProducerState(
                 producer=producer,
@@ -183,9 +189,8 @@ async def _producers_in(
                 last_ms=session.last_tick // 1000,
                 open_offset=-1 if txn is None else txn.offset,
             )
-            states.append(state)
-        if states:
-            await leader.runtime.sleep_ms(0)
+            found[vcid].append(state)
+        await budget.spend(PORTION_WORK + SESSION_WORK * len(portion))
     return found
 
 

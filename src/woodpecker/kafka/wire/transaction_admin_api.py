@@ -3,8 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated
 
-from woodpecker.kafka.wire.tables import Bool, Int16, Int32, Int64, Text, message, since
+from woodpecker.kafka.wire.tables import (
+    STAYS_ENCODED,
+    Bool,
+    Int16,
+    Int32,
+    Int64,
+    Text,
+    message,
+    since,
+)
 
 LIST_TRANSACTIONS = 66
 # Kafka's names for the states of a transactional id. The last two never occur here.
@@ -92,7 +102,7 @@ class ProducersPartitionResponse:
     partition_index: Int32
     error_code: Int16 = 0
     error_message: Text | None = None
-    active_producers: Sequence[ActiveProducer] = ()
+    active_producers: Annotated[Sequence[ActiveProducer], STAYS_ENCODED] = ()
 
 
 @message

@@ -71,6 +71,8 @@ JOINS = 9
 PARTIAL_ARCHIVES = 9
 # Older members write no stamps, so they could add a user without leaving a trace [C600].
 STAMPS = 9
+# Earlier versions check sequence numbers in a replay, so they must not know more sessions [C732].
+SESSION_SWEEPS = 9
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

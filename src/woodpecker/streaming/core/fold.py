@@ -33,6 +33,7 @@ from woodpecker.streaming.core.features import (
     ARCHIVE,
     COPIES_BY_PARTITION,
     REVERTS,
+    SESSION_SWEEPS,
     SUBSCRIPTIONS_IN_LOG,
 )
 from woodpecker.streaming.core.groups.members import MemberRecord
@@ -277,6 +278,8 @@ class Fold:
                 self.sessions.grant(meta, body.producer, self.limits)
             case kinds.AbortTxn():
                 self.open.decide(body.txn, self.sessions, reason=body.reason)
+            case kinds.Limit() if self.features >= SESSION_SWEEPS:
+                self.kafka_sessions.sweep(meta.tick, self.limits, self.open_txns)
             case kinds.Broadcast():
                 self.broadcasts.add(meta, body)
             case _:

@@ -6,7 +6,7 @@ chooses between ``leader.durable``, which leaves those out, and ``leader.sequenc
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Iterator, Mapping
 from functools import partial
 from typing import Protocol
 
@@ -16,8 +16,9 @@ from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.records import Committed, Group, changes, expired
 from woodpecker.streaming.core.groups.share import ShareGroup
 from woodpecker.streaming.core.mirror.rules import copies_of
-from woodpecker.streaming.core.offsets import KafkaSession, Offsets
+from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.tables.kafka_producers import SessionRow
 from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified, needs_check, number_of_write
@@ -144,9 +145,9 @@ class SequencedState:
         """Return the transaction that a producer has open in a channel, if there is one."""
         return self._fold.open_txns.of(vcid, producer)
 
-    def producers(self, vcid: int) -> dict[int, KafkaSession]:
-        """Return the sessions in a channel, by producer id."""
-        return self._fold.kafka_sessions.in_channel(vcid)
+    def producers(self, vcids: Container[int]) -> Iterator[list[SessionRow]]:
+        """Yield the sessions in some channels in portions, between which others may run."""
+        return self._fold.kafka_sessions.in_channels(vcids)
 
     # --- groups ---
 

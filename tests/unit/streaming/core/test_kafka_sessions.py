@@ -14,16 +14,20 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_chec
 from woodpecker.streaming.core.batch_meta import (
     Create,
     Delete,
+    Limit,
     Records,
     TableLimits,
     Term,
     TxnRecords,
 )
+from woodpecker.streaming.core.features import SESSION_SWEEPS
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.tables.kafka_producers import SWEPT_AT_ONCE
+from woodpecker.streaming.core.tables.participants import ClosedTxn, ClosedTxnTable
 from woodpecker.streaming.core.txn.records import Marker
 from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.streaming.core.write.kafka_admission import validate_records
-from woodpecker.streaming.core.write.session_room import SESSION_BYTES, room_of_log
+from woodpecker.streaming.core.write.session_room import SESSION_BYTES, needs_sweep, room_of_log
 from woodpecker.streaming.node.write.session_memory import SessionMemory
 
 BATCH = {"count": 1, "size_bytes": 1, "newest_ms": 0, "epoch": 0}
@@ -36,9 +40,14 @@ def write(fold, body, vcid=0, after_us=1):
     )
 
 
-def a_fold(*names, sessions=2, young_us=YOUNG_US, forget_us=10 * YOUNG_US):
+def in_channel(fold, vcid):
+    portions = fold.kafka_sessions.in_channels({vcid})
+    return {producer: one for portion in portions for (_, producer), one in portion}
+
+
+def a_fold(*names, sessions=2, young_us=YOUNG_US, forget_us=10 * YOUNG_US, features=3):
     limits = TableLimits(sessions=sessions, session_young_us=young_us, session_forget_us=forget_us)
-    write(fold := Fold(), Term(incarnation="i", features=3, limits=limits))
+    write(fold := Fold(), Term(incarnation="i", features=features, limits=limits))
     for vcid, name in enumerate(names, 1):
         write(fold, Create(name=name), vcid)
     return fold
@@ -108,7 +117,7 @@ def test_the_table_evicts_and_stores_exactly_like_a_plain_one(seed):
         assert list(table.values()) == list(map(msgspec.msgpack.encode, plain.items()))
         assert dict(table.counts) == Counter(vcid for vcid, _ in plain)
         if step % 50 == 0:
-            assert list(table.in_channel(vcid)) == [key[1] for key in plain if key[0] == vcid]
+            assert list(in_channel(fold, vcid)) == [key[1] for key in plain if key[0] == vcid]
 
 
 @pytest.mark.parametrize("old", [17, 18, 40, 80, 95, 100])
@@ -123,6 +132,52 @@ def test_many_sessions_are_evicted_at_once_except_those_in_a_transaction(old):
     assert len(plain) == max(10, 101 - old + len(range(25, old, 30)))
     assert list(fold.kafka_sessions.values()) == list(map(msgspec.msgpack.encode, plain.items()))
     assert dict(fold.kafka_sessions.counts) == Counter(vcid for vcid, _ in plain)
+
+
+@pytest.mark.parametrize("features", [SESSION_SWEEPS - 1, SESSION_SWEEPS])
+def test_an_idle_log_gives_back_the_memory_of_old_sessions_in_steps(features):
+    fold, count = a_fold("a", sessions=10, features=features), SWEPT_AT_ONCE + 1_500
+    write(fold, TxnRecords(**BATCH, producer=0, sequence=0, number=1, transactional_id="t"), 1)
+    for producer in range(1, count):
+        write(fold, Records(**BATCH, producer=producer, sequence=0), 1)
+    write(fold, Limit(), after_us=YOUNG_US - count)
+    assert (len(fold.kafka_sessions), needs_sweep(fold, fold.last_tick)) == (count, False)
+    replayed, sizes = decode_checkpoint(encode_checkpoint(fold)), []
+    while needs_sweep(fold, fold.last_tick + YOUNG_US):
+        for one in (fold, replayed):
+            write(one, Limit(), after_us=YOUNG_US)
+        sizes.append(len(fold.kafka_sessions))
+    assert fold == replayed
+    if features < SESSION_SWEEPS:
+        write(fold, Limit(), after_us=YOUNG_US)
+        assert (sizes, len(fold.kafka_sessions)) == ([], count)
+    else:
+        assert sizes == [1_500, 9]
+        assert list(in_channel(fold, 1)) == [0, *range(count - 8, count)]
+        assert sys.getsizeof(fold.kafka_sessions) < 9 * SESSION_BYTES
+
+
+def test_the_oldest_markers_are_found_without_passing_the_deleted_ones_each_time():
+    class Counted(ClosedTxnTable):
+        scans = 0
+
+        def items(self):
+            Counted.scans += 1
+            return super().items()
+
+    chance, table, plain = random.Random(0), Counted(), {}
+    limits = TableLimits(sessions=500, session_young_us=700, session_forget_us=900)
+    for tick in range(5_000):
+        table.add(key := (1, chance.randrange(2_000)), ClosedTxn(1, tick), limits)
+        if plain.pop(key, None) is None:
+            for old, since in list(plain.items()):
+                if tick - since <= (700 if len(plain) >= 500 else 900):
+                    break
+                del plain[old]
+        plain[key] = tick
+        assert next(iter(table)) == next(iter(plain))
+    assert list(table) == list(plain)
+    assert Counted.scans < 500
 
 
 def test_a_session_is_small_and_unknown_to_the_garbage_collector():
@@ -156,7 +211,7 @@ def test_no_number_of_topics_exceeds_the_room():
 def test_a_waiting_topic_does_not_take_the_place_of_each_session_that_ends():
     fold = a_fold("heavy", "light")
     assert (admitted(fold, 2, 10, room=100), admitted(fold, 1, 100, room=100)) == (10, 72)
-    first_tick = min(one.last_tick for one in fold.kafka_sessions.in_channel(2).values())
+    first_tick = min(one.last_tick for one in in_channel(fold, 2).values())
     write(fold, Records(**BATCH), 1, after_us=first_tick + YOUNG_US + 5 - fold.last_tick)
     assert admitted(fold, 1, 1, room=100) == 0
     write(fold, Records(**BATCH), 1, after_us=YOUNG_US // 16)

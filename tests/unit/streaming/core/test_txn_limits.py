@@ -89,7 +89,7 @@ def test_a_session_with_an_open_transaction_is_not_evicted():
     write(fold, TxnRecords(**BATCH, producer=1, number=5, transactional_id="t"), 1)
     write(fold, Records(**BATCH, producer=2), 1)
     write(fold, Records(**BATCH, producer=3), 1, after_us=2_000)
-    assert list(fold.kafka_sessions.in_channel(1)) == [1, 3]
+    assert [one for one in (1, 2, 3) if fold.kafka_sessions.of(1, one)] == [1, 3]
 
 
 def test_after_a_marker_is_forgotten_only_a_fresh_and_proven_answer_opens_a_transaction():

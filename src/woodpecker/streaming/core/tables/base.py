@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sized
+from itertools import islice
 from typing import Any, Self, TypeVar
 
 K = TypeVar("K")
@@ -45,6 +47,42 @@ class Table(dict[K, V]):
     def remove(self, key: K) -> V:
         """Remove a row and return it. A table with an index overrides this."""
         return self.pop(key)
+
+
+class AgingTable(Table[K, V]):
+    """A table in the order of its rows' ticks. A row whose tick changes must move to the end."""
+
+    # A dictionary finds its first row only by stepping over all that were deleted before it. So the
+    # first keys are kept with their ticks. As a slot they are neither copied nor stored.
+    __slots__ = ("_front",)
+    _front: deque[tuple[K, int]]
+
+    def tick_of(self, row: V) -> int:
+        """Return when a row was last used."""
+        raise NotImplementedError
+
+    def older_than(self, tick: int) -> Iterator[tuple[K, V]]:
+        """Yield the rows from before a tick, oldest first. The table must not change meanwhile."""
+        if not hasattr(self, "_front"):
+            self._front = deque()
+        front, at = self._front, 0
+        while at < len(self):
+            if at == len(front):
+                rows = islice(self.items(), at, at + portion_of(self))
+                front.extend([(key, self.tick_of(row)) for key, row in rows])
+            key, used_tick = front[at]
+            if (row := self.get(key)) is None or self.tick_of(row) != used_tick:
+                del front[at]
+            elif used_tick >= tick:
+                return
+            else:
+                yield key, row
+                at += 1
+
+
+def portion_of(table: Sized) -> int:
+    """Return how many of its oldest rows a table looks up at a time."""
+    return max(16, len(table) // 64)
 
 
 class VcidTable(Table[int, V]):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from itertools import filterfalse, islice
 from typing import Self
 
@@ -18,17 +18,22 @@ from msgspec import msgpack
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
 from woodpecker.streaming.core.offsets import KafkaSession, session_after
 from woodpecker.streaming.core.steps import Steps, at_once, in_chunks
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import Table, portion_of
 from woodpecker.streaming.core.tables.participants import OpenTxnTable
 
 # A key is ``vcid * _STRIDE + producer id``. The factor exceeds every producer id, and is irregular
 # so that consecutive ids in consecutive channels get different hashes.
 _STRIDE = 0x9E37_79B9_7F4A_7C15
-# The longest idle sessions are looked up in portions, of which a table has about this many.
-_PORTIONS, _LEAST_PORTION = 64, 16
+_KEYS_A_STEP = 500
+SWEPT_AT_ONCE = (
+    4_000  # Folds differ if this changes, although only in sessions that may be evicted.
+)
+_SPARSE_BYTES = 200  # A dictionary with this much memory for each row is mostly empty.
+
+SessionRow = tuple[tuple[int, int], KafkaSession]  # It begins with the vcid and the producer id.
 
 _encode = msgpack.Encoder().encode
-_decode = msgpack.Decoder(tuple[tuple[int, int], KafkaSession]).decode
+_decode: Callable[[bytes], SessionRow] = msgpack.Decoder(SessionRow).decode
 
 
 class KafkaProducerTable(Table[int, bytes]):
@@ -78,10 +83,15 @@ class KafkaProducerTable(Table[int, bytes]):
         row = self.get(vcid * _STRIDE + producer)
         return None if row is None else _decode(row)[1]
 
-    def in_channel(self, vcid: int) -> dict[int, KafkaSession]:
-        """Return the sessions of one channel by producer id, longest idle first."""
-        found = [(key % _STRIDE, _decode(self[key])[1]) for key in self._keys_of(vcid)]
-        return dict(sorted(found, key=lambda one: one[1].last_tick))
+    def in_channels(self, vcids: Container[int]) -> Iterator[list[SessionRow]]:
+        """Yield the sessions of some channels in small portions, longest idle first.
+
+        The table may change between two portions. Sessions that begin meanwhile are left out.
+        """
+        keys = list(self)
+        for first in range(0, len(keys), _KEYS_A_STEP):
+            own = [key for key in keys[first : first + _KEYS_A_STEP] if key // _STRIDE in vcids]
+            yield [_decode(self[key]) for key in own if key in self]
 
     def has_idle(self, before_tick: int, open_txns: OpenTxnTable) -> bool:
         """Return whether a session without an open transaction was last used before a tick."""
@@ -154,13 +164,29 @@ class KafkaProducerTable(Table[int, bytes]):
 
     # --- eviction ---
 
+    def kept_us(self, limits: TableLimits) -> int:
+        """Return for how long an idle session is safe from eviction now."""
+        if len(self) >= limits.sessions:
+            return min(limits.session_forget_us, limits.session_young_us)
+        return limits.session_forget_us
+
+    def sweep(self, tick: int, limits: TableLimits, open_txns: OpenTxnTable) -> None:
+        """Evict some of the sessions that a new one would evict, and release their memory [C732]."""
+        for _ in range(SWEPT_AT_ONCE):
+            if (key := self._idlest(tick - self.kept_us(limits), open_txns)) is None:
+                break
+            self.remove(key)
+        # A dictionary shrinks only when something is added.
+        if self.__sizeof__() > _SPARSE_BYTES * len(self):
+            kept, self._keys = dict(self), None
+            self.clear()
+            self.update(kept)
+
     def _make_room(self, tick: int, limits: TableLimits, open_txns: OpenTxnTable) -> None:
         """Evict the expired sessions, and the longest idle ones while the table is full."""
-        evicted, many = 0, self._portion
+        evicted, many = 0, portion_of(self)
         while True:
-            kept_us = limits.session_forget_us
-            if len(self) >= limits.sessions:
-                kept_us = min(kept_us, limits.session_young_us)
+            kept_us = self.kept_us(limits)
             if (key := self._idlest(tick - kept_us, open_txns)) is None:
                 return
             self.remove(key)
@@ -199,7 +225,7 @@ class KafkaProducerTable(Table[int, bytes]):
         front, at = self._front, 0
         while at < len(self):
             if at == len(front):
-                front.extend(islice(self.items(), at, at + self._portion))
+                front.extend(islice(self.items(), at, at + portion_of(self)))
             key, row = front[at]
             if self.get(key) is not row:
                 del front[at]
@@ -211,7 +237,3 @@ class KafkaProducerTable(Table[int, bytes]):
                 return key
             at += 1
         return None
-
-    @property
-    def _portion(self) -> int:
-        return max(_LEAST_PORTION, len(self) // _PORTIONS)

@@ -23,7 +23,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.read.isolation import may_forget_abort
-from woodpecker.streaming.core.tables.base import CoordinatorTable, Table
+from woodpecker.streaming.core.tables.base import AgingTable, CoordinatorTable, Table
 from woodpecker.streaming.core.txn.records import PendingOffset, Target, TxnOffsets
 
 
@@ -116,7 +116,7 @@ class OpenTxnTable(Table[Target, _OpenTxns]):
             self._index.clear()
 
 
-class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
+class ClosedTxnTable(AgingTable[tuple[Target, int], ClosedTxn]):
     """Holds the newest marker by (participant, producer id), oldest first [C69].
 
     Rows are evicted like the sessions of producers, so none goes while it is young.
@@ -126,6 +126,10 @@ class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
         """Return the participant's vcid, or 0 for a group."""
         return key[0] if isinstance(key[0], int) else 0
 
+    def tick_of(self, row: ClosedTxn) -> int:
+        """Return the tick of the marker."""
+        return row.tick
+
     def add(self, key: tuple[Target, int], closed: ClosedTxn, limits: TableLimits) -> None:
         """Record a marker."""
         if self.pop(key, None) is None:
@@ -134,7 +138,7 @@ class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
 
     def _make_room(self, tick: int, limits: TableLimits) -> None:
         evicted: list[tuple[Target, int]] = []
-        for key, oldest in self.items():
+        for key, oldest in self.older_than(tick):
             is_full = len(self) - len(evicted) >= limits.sessions
             kept_us = limits.session_young_us if is_full else limits.session_forget_us
             if tick - oldest.tick <= kept_us:

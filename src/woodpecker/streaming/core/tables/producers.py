@@ -8,7 +8,7 @@ from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import AgingTable
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.producer_names import channel_of
 
@@ -73,7 +73,7 @@ def order_of(verdict: Verdict) -> tuple[int, int]:
     return verdict.epoch, verdict.number
 
 
-class ProducerTable(Table[str, Session]):
+class ProducerTable(AgingTable[str, Session]):
     """Holds the sessions by producer id, longest idle first.
 
     ``forgotten_tick`` is the newest tick of any session that was evicted. An anonymous id that was
@@ -83,6 +83,10 @@ class ProducerTable(Table[str, Session]):
     def __init__(self, rows: Mapping[str, Session] | None = None, forgotten_tick: int = -1) -> None:
         super().__init__(rows or ())
         self.forgotten_tick = forgotten_tick
+
+    def tick_of(self, row: Session) -> int:
+        """Return the tick of the session's last batch or grant."""
+        return row.last_tick
 
     def mismatch(self, data: Data) -> str | None:
         """Say why the batch cannot be the next one of its session, or return None if it can."""
@@ -177,11 +181,7 @@ class ProducerTable(Table[str, Session]):
 
     def _idle_since(self, tick: int) -> Iterator[str]:
         """Yield the producers that have no open transaction and no batch since ``tick``."""
-        for producer, session in self.items():
-            if session.last_tick >= tick:
-                return
-            if not session.open:
-                yield producer
+        return (producer for producer, session in self.older_than(tick) if not session.open)
 
     def _evict(self, producer: str) -> None:
         self.forgotten_tick = max(self.forgotten_tick, self.pop(producer).last_tick)

@@ -10,11 +10,14 @@ as its sessions end, so that its small topics continue.
 [C692] A topic may start a session while it holds less than four times the room that is still free.
 So the topic that holds the most waits first, and always leaves room for the others.
 
-[C693] Only a new session evicts old ones. So one is always admitted if old ones are overdue.
+[C693] A new session evicts old ones. So one is always admitted if old ones are overdue.
+
+[C732] Without new sessions, the leader writes ``Limit`` records for that purpose.
 """
 
 from __future__ import annotations
 
+from woodpecker.streaming.core.features import SESSION_SWEEPS
 from woodpecker.streaming.core.fold import Fold
 
 SESSION_BYTES = 256  # with five batches, and its place in a table that has just grown
@@ -27,6 +30,7 @@ LEAST_ROOM = HELD_PER_FREE + 1
 OVERDUE_DIVISOR = 16
 # A log that holds too many sessions keeps this fraction of their number free.
 SPARE_DIVISOR = 16
+LEAST_SWEPT = 1_000  # Fewer sessions are not worth a write to an idle log.
 
 
 def room_of_log(
@@ -45,6 +49,15 @@ def room_of_log(
 def room_of(fold: Fold, memory_room: int) -> int:
     """Return the bound of a log's sessions, given the result of ``room_of_log``."""
     return max(memory_room, LEAST_ROOM * fold.limits.sessions)
+
+
+def needs_sweep(fold: Fold, tick: int) -> bool:
+    """Return whether the leader should write a record to evict overdue sessions [C732]."""
+    table = fold.kafka_sessions
+    if len(table) < LEAST_SWEPT or fold.features < SESSION_SWEEPS:
+        return False
+    kept_us = table.kept_us(fold.limits)
+    return table.has_idle(tick - kept_us - kept_us // OVERDUE_DIVISOR, fold.open_txns)
 
 
 def crowding(fold: Fold, vcid: int, *, tick: int, memory_room: int) -> int | None:

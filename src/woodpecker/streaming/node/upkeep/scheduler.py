@@ -157,6 +157,7 @@ class Upkeep:
             self.uncheckpointed_bytes = leader.written_bytes - self._saved_bytes
             loads = loads_of(leader, self.uncheckpointed_bytes, self._checkpoint_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
+            leader.sweep_sessions()
             self._count_sessions(leader.session_room)
             self._show()
             self._slowed.look()
