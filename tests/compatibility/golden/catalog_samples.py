@@ -22,6 +22,9 @@ CATALOG_PAGE = CatalogPage(
     channels=(VchannelRecord(name="orders", vcid=4, pchannel="p1", state=Life.ACTIVE),),
     large=("wide",),
 )
+RECREATED_VCHANNEL = VchannelRecord(
+    name="orders", vcid=7, pchannel="p0", state=Life.ACTIVE, deletion="r2", epoch=5, first_epoch=6
+)
 PINNED_PCHANNEL = PchannelRecord(
     name="p20000", log="stream.p20000", log_id="a" * 32, term=3, mode="quorum"
 )

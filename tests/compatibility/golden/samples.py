@@ -34,6 +34,7 @@ from tests.compatibility.golden.catalog_samples import (
     CATALOG_PAGE,
     CUT,
     PINNED_PCHANNEL,
+    RECREATED_VCHANNEL,
     RESTORE,
     RESTORED_LOG,
     TOPIC_DEFAULTS,
@@ -641,6 +642,11 @@ JSON = [
         file="stream-catalog-page.v1.json",
         make=lambda: stream_records.encode(CATALOG_PAGE, nonce="5" * 32),
         value=CATALOG_PAGE,
+    ),
+    Golden(
+        file="stream-vchannel-recreated.v1.json",
+        make=lambda: stream_records.encode(RECREATED_VCHANNEL, nonce="5" * 32),
+        value=RECREATED_VCHANNEL,
     ),
     Golden(
         file="stream-cut.v1.json",

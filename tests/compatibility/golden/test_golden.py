@@ -42,6 +42,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     PchannelRecord,
+    VchannelRecord,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
@@ -70,6 +71,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     ),
     "stream-catalog-page.v1.json": partial(
         stream_records.decode, type_=CatalogPage, where="golden"
+    ),
+    "stream-vchannel-recreated.v1.json": partial(
+        stream_records.decode, type_=VchannelRecord, where="golden"
     ),
     "stream-cut.v1.json": partial(stream_records.decode, type_=CutRecord, where="golden"),
     "stream-restore.v1.json": partial(stream_records.decode, type_=RestoreRecord, where="golden"),
