@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from tests.combinations.stateful.cluster import fill
 from tests.simulation.mutant_kit import find_mutant, likeliest_first
 from tests.tiers import first_in_ci
 
@@ -217,6 +218,20 @@ async def test_a_flood_that_fills_a_members_uplink_is_no_sickness(cluster):
     leader = await cluster.produce(bytes(1 << 20))
     with cluster.ailing("is slow", leader):
         assert not await cluster.sick_after(35)
+
+
+@in_cluster
+async def test_of_full_members_only_a_sick_one_is_replaced_and_within_45_seconds(cluster):
+    await cluster.start("n0", "n1", "n2")
+    for member in cluster.members.values():
+        fill(member.node.scheduler)
+    leader = await cluster.produce(b"message")
+    assert not await cluster.sick_after(30)
+    with cluster.ailing("hangs", leader):
+        assert await cluster.sick_after(45) == [leader]
+        logs = (await cluster.state()).pchannels
+        assert all(one.node != leader and one.status.state == "serving" for one in logs)
+        assert any(one.status.bytes_s for one in logs)
 
 
 @in_cluster

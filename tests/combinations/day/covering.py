@@ -14,19 +14,22 @@ def pairs_of(case):
     return {frozenset(pair) for pair in itertools.combinations(case.items(), 2)}
 
 
-def covering_set(choices, impossible):
-    """The cases, the same ones in every run. ``impossible`` has pairs, each given as a case."""
+def covering_set(choices, impossible, first=()):
+    """The cases, the same ones in every run. ``impossible`` has pairs, each given as a case.
+
+    They begin with the cases in ``first``.
+    """
     forbidden = set().union(*map(pairs_of, impossible))
-    attempts = (_attempt(choices, forbidden, random.Random(seed)) for seed in range(ORDERS))
+    attempts = (_attempt(choices, forbidden, first, random.Random(seed)) for seed in range(ORDERS))
     return min(attempts, key=len)
 
 
-def _attempt(choices, forbidden, chance):
+def _attempt(choices, forbidden, first, chance):
     values = [(choice, name) for choice, names in choices.items() for name in names]
     values.sort(key=lambda _: chance.random())
     wanted = [(a, b) for a, b in itertools.combinations(values, 2) if a[0] != b[0]]
-    missing = set(map(frozenset, wanted)) - forbidden
-    cases = []
+    missing = set(map(frozenset, wanted)) - forbidden.union(*map(pairs_of, first))
+    cases = list(first)
     for pair in wanted:
         if frozenset(pair) not in missing:
             continue

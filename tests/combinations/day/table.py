@@ -42,6 +42,7 @@ from tests.combinations.day.splits import Rebalanced
 from tests.combinations.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
 from tests.combinations.day.topics import Compacted, OwnLog, OwnMode
 from tests.combinations.day.transactions import WithTransactions
+from tests.combinations.day.turns import FullProcess
 
 # Each value is a class, or another callable that makes its object.
 CHOICES = {
@@ -70,6 +71,7 @@ CHOICES = {
     "backup": {"single": InDirectory, "place": InPlace},
     "logs": {"unsplit": Feature, "split": Rebalanced},
     "memory": {"ample": Feature, "small_budget": SmallBudget},
+    "process": {"idle": Feature, "full": FullProcess},
 }
 
 # Pairs that cannot exist.
@@ -111,7 +113,9 @@ STAND_INS = {
     },
 }
 
-CASES = covering_set(CHOICES, IMPOSSIBLE)
+# It is given, so that a new value cannot leave CI with an easier case.
+IN_CI = "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full"
+CASES = covering_set(CHOICES, IMPOSSIBLE, [dict(zip(CHOICES, IN_CI.split("-"), strict=True))])
 
 
 def name_of(case):

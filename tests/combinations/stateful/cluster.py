@@ -63,6 +63,21 @@ if hasattr(_SETTINGS, "archive_built_bytes"):
     }
 
 
+def fill(scheduler):
+    """Let all work wait for a few milliseconds from now on, and longer for some kinds than others."""
+    usual, loop = type(scheduler), asyncio.get_running_loop()
+
+    class Full(usual):
+        has_room = property(lambda _: False, lambda *_: None)
+
+        def join(self, kind, *arguments):
+            delay_ms = 1 + list(self.queues).index(kind) % 3
+            loop.call_later(delay_ms / 1000, usual.join, self, kind, *arguments)
+
+    if usual.__name__ != Full.__name__:
+        scheduler.__class__ = Full
+
+
 class Cluster:
     """One store and its members. A restore makes a new cluster."""
 
@@ -82,7 +97,7 @@ class Cluster:
             plan.old_clients = "a"
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
         self._numbers = itertools.count()
-        self._members = {}
+        self._members, self._is_full = {}, setup.is_full
         self.snapshot = None
         self._journals = Fleet(self.town, random.Random(0), lambda: (Weather(), Weather()))
         if setup.mode:
@@ -134,6 +149,8 @@ class Cluster:
                 owners = [one for side in sides for one in side.member.node.owners.values()]
                 if 0 < len(await self._logs()) <= sum(one.serving is not None for one in owners):
                     break
+        for side in sides if self._is_full else ():
+            fill(side.member.node.scheduler)
         await asyncio.sleep(RECOVERY_S)
 
     async def ask(self, request):

@@ -53,8 +53,8 @@ def draw(seed, *, new_features=True, sinks=True):
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
     fifth one makes a backup under load, chains transactions or protects the channel. Every seventh
-    one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory.
-    All that is left out if ``new_features`` is false.
+    one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory,
+    and three in thirteen have full processes. All that is left out if ``new_features`` is false.
     With ``sinks``, two seeds in nine fill an Iceberg table.
     """
     rng = random.Random(seed)
@@ -97,6 +97,8 @@ def draw(seed, *, new_features=True, sinks=True):
         fixed["mode"] = "quorum" if seed % 2 else "object"
     if new_features and seed % 11 < 3:
         fixed["budget_bytes"] = 4_000
+    if new_features and 3 <= seed % 13 < 6:
+        fixed["is_full"] = True
     return [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
 
 

@@ -230,9 +230,10 @@ def test_a_slowed_channel_keeps_its_state_through_changes(monkeypatch):
 
 
 @pytest.mark.deep
-def test_a_channel_keeps_its_state_with_hardly_any_memory():
+@pytest.mark.parametrize("lack", ["budget_bytes=4_000", "is_full=True"])
+def test_a_channel_keeps_its_state_with_hardly_any_memory_or_time(lack):
     steps = (
-        "Setup(members=2, eager_archive=True, budget_bytes=4_000); Send(count=6); Take(); Poll(); "
+        f"Setup(members=2, eager_archive=True, {lack}); Send(count=6); Take(); Poll(); "
         "KafkaTransaction(); Transaction(); Wait(); AddPartition(); DeleteRecords(); Split(); "
         "Restore(); Send(); Take(); Take(name='queue'); Poll(); Read()"
     )

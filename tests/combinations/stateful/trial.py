@@ -47,6 +47,8 @@ class Setup(Step):
     mode: str = ""
     # The budget of memory of each member, or 0 for the usual one.
     budget_bytes: int = 0
+    # Every member is so busy that all work of its clients waits for a turn.
+    is_full: bool = False
 
     async def run(self, trial):
         trial.setup = self

@@ -1,0 +1,24 @@
+"""The value "full" of the choice "process"."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+from tests.combinations.day.feature import Feature
+
+
+class FullProcess(Feature):
+    """No request starts at once, so each takes the path that it takes in an overload."""
+
+    def prepare(self, day):
+        folder = str(Path(__file__).with_name("full"))
+        day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
+
+    def check(self, day):
+        pages = "".join(day.service.page(one, "/metrics").decode() for one in day.service.alive)
+        waits = re.findall(
+            r'(?m)^woodpecker_stream_turn_waits_total\S*kind="other"\S* (\S+)', pages
+        )
+        assert sum(map(float, waits)) > 0
