@@ -16,7 +16,7 @@ from woodpecker.server.console.history import KEPT_SAMPLES, Recorder
 from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.cluster.mixture import parts_of, transfer_per_month
+from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
@@ -168,6 +168,15 @@ def test_a_member_can_be_stopped_only_when_its_journal_is_drained(journal, said)
     ]
     (need,) = needs_of(state, journals)
     assert need.text.startswith(f"Member a {said}")
+
+
+@pytest.mark.parametrize("kind", Kind)
+def test_a_stopped_journal_endangers_writes_only_in_mode_quorum(kind):
+    journal = NodeRecord(node="a", boot=1, token="", incarnation="", address="", is_up=False)
+    part = Part(pin="", kinds=frozenset([kind]), logs=1, partitions=1, bytes_s=0)
+    (need,) = needs_of(_state(_node("a")), [journal], [part])
+    assert need.text.startswith("Journal a is stopped.")
+    assert ("quorum" in need.text) == (kind is Kind.QUORUM)
 
 
 def test_the_weakest_segment_says_what_a_message_survives() -> None:

@@ -24,7 +24,9 @@ YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
 
 
-def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
+def needs_of(
+    state: ClusterState, journals: Sequence[NodeRecord], parts: Sequence[Part] = ()
+) -> list[Need]:
     """Return the findings that follow from the coordinator's state, with problems first."""
     state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
@@ -50,7 +52,11 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     found += overload_notices(state, NOTICE)
     found += cost_notices(state, NOTICE)
     found += producer_notices(state, NOTICE)
-    found += [need for record in journals for need in _of_journal(record)]
+    kinds = {kind for part in parts for kind in part.kinds}
+    risk = " In mode quorum, another failure may block writes."
+    if kinds and Kind.QUORUM not in kinds:
+        risk = ""
+    found += [need for record in journals for need in _of_journal(record, risk)]
     return by_level(found)
 
 
@@ -235,20 +241,19 @@ def why_not(info: PchannelInfo) -> str:
     return "; ".join(text for text in (info.reason, waiting, news) if text)
 
 
-def _of_journal(record: NodeRecord) -> Iterator[Need]:
+def _of_journal(record: NodeRecord, risk: str) -> Iterator[Need]:
     if record.state is NodeState.FORGOTTEN:
         return
     if not record.is_up:
         yield Need(
             level=PROBLEM,
-            text=f"Journal {record.node} is stopped. In mode quorum, another failure may block writes.",
+            text=f"Journal {record.node} is stopped.{risk}",
             command=f"woodpecker node show {record.node} --role logstore",
         )
     elif record.load.is_stalled:
         yield Need(
             level=PROBLEM,
-            text=f"The disk of journal {record.node} hangs, or takes seconds for each write. In mode "
-            "quorum, another failure may block writes.",
+            text=f"The disk of journal {record.node} hangs, or takes seconds for each write.{risk}",
             command=f"woodpecker node show {record.node} --role logstore",
         )
     elif record.load.pressure:

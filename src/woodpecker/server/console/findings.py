@@ -60,7 +60,7 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     """Return all that needs attention, with problems before notices."""
     survey = seen.survey
     unreachable = [one for one in seen.journals if one.node not in seen.answering]
-    found = [] if seen.state is None else needs_of(seen.state, seen.journals)
+    found = [] if seen.state is None else needs_of(seen.state, seen.journals, seen.parts)
     found += [] if seen.state is None else short_of_memory(seen.state.nodes)
     found += silent_journals(unreachable, seen.now_ms, PROBLEM)
     if survey.stop_reason:
