@@ -82,6 +82,14 @@ def test_one_slowed_channel_makes_the_autoscaler_add_the_last_member(most):
     assert 1 / (most - 1) > 1.1 * target > 0
 
 
+def test_the_autoscaler_can_follow_the_sessions_of_producers():
+    objects, _, _ = rendered(f"{SCALING},autoscaling.sessionsPerMember=2000000")
+    (scaler,) = (one["spec"] for one in objects if one["kind"] == "HorizontalPodAutoscaler")
+    _, sessions = scaler["metrics"]
+    assert sessions["pods"]["metric"]["name"] == "woodpecker_kafka_producer_sessions"
+    assert sessions["pods"]["target"]["averageValue"] == "2000000"
+
+
 def test_an_unknown_value_is_refused_by_name():
     with pytest.raises(ValueError, match="enabled"):
         rendered("tls.enabled=true")

@@ -27,6 +27,9 @@ autoscaling:
   # Also adds members while producers are slowed, which a full network causes at little CPU use.
   # The custom metrics API must serve woodpecker_stream_slowed_channels, as prometheus-adapter does.
   whenSlowed: false
+  # Also adds members while they hold more sessions of Kafka producers than this on average, or 0.
+  # The custom metrics API must serve woodpecker_kafka_producer_sessions, summed for each pod.
+  sessionsPerMember: 0
 
 # The Secret whose keys become environment variables. It needs WOODPECKER_STORE and
 # WOODPECKER_SECRET, and may hold the bucket's credentials. The chart never creates it.

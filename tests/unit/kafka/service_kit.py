@@ -156,7 +156,7 @@ class Service:
     cluster_id = "test"
 
     def __init__(self, store, service, native, parts):
-        self.native, self.runtime = native, store.environment.runtime
+        self.standalone, self.native, self.runtime = service, native, store.environment.runtime
         self.records = StreamRecords(store.environment.catalog.store, self.runtime)
         self.node, env = service._member.node, native._env
         self._coordinator = service._member.coordinator

@@ -38,6 +38,12 @@ spec:
         metric: {name: woodpecker_stream_slowed_channels}
         target: {type: AverageValue, averageValue: {{ max 1 (div 800 $scaling.maxMembers) }}m}
     {{- end }}
+    {{- with $scaling.sessionsPerMember }}
+    - type: Pods
+      pods:
+        metric: {name: woodpecker_kafka_producer_sessions}
+        target: {type: AverageValue, averageValue: "{{ int64 . }}"}
+    {{- end }}
   behavior:
     # Logs are split only after a minute with the same members, so steps must be further apart.
     scaleUp:

@@ -175,8 +175,15 @@ class Rebalancer:
             self._watch, now_ms, settings.balance_interval_ms, settings.settle_ms
         )
         if occasion is not None:
-            most_splits = self._splits_left() if self._may_split_unasked() else 0
-            self._start(*spreading.steps_for(occasion, self._logs(), balancer.zones(), most_splits))
+            self._act_on(occasion, now_ms)
+
+    def _act_on(self, occasion: spreading.Occasion, now_ms: float) -> None:
+        most_splits = self._splits_left() if self._may_split_unasked() else 0
+        logs, zones = self._logs(), self._balancer.zones()
+        full = [node for node in occasion.nodes if self._membership.overload(node)]
+        steps, reason = spreading.steps_for(occasion, logs, zones, most_splits, full)
+        self._watch, steps = spreading.paced(self._watch, occasion, steps, logs, now_ms, full)
+        self._start(steps, reason)
 
     def _may_split_unasked(self) -> bool:
         """Apply [C413], except that the leaders themselves refuse a split during a backup."""
@@ -245,7 +252,8 @@ class Rebalancer:
             added_per_month=rebalancing.added_per_month(self._membership.bill(), steps),
             hot_partitions=self._hot_partitions(logs, nodes),
             guessed=[name for name in sorted(split) if logs[name].is_guessed],
-            needs_more_logs=_splits_in(free) > _splits_in(steps),
+            needs_more_logs=_splits_in(free) > _splits_in(steps)
+            and spreading.stays_uneven(steps, logs, nodes),
         )
 
     def _hot_partitions(

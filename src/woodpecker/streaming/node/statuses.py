@@ -17,6 +17,7 @@ from woodpecker.streaming.core.cluster.overload import (
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.billing import Billing
 from woodpecker.streaming.node.checkups import Checkups
+from woodpecker.streaming.node.client_meter import ClientMeter
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.owner import PchannelOwner
@@ -44,7 +45,7 @@ class Statuses:
         self._checkups = checkups
         self._billing = billing
         self._context = context
-        self._owners = owners
+        self._owners, self._clients = owners, ClientMeter(context, owners)
         self._changed: dict[int, asyncio.Event] = {}
         self._streams = 0
         self.is_known = self.is_stopping = False
@@ -112,7 +113,7 @@ class Statuses:
             quotas=context.quotas.use,
             bill=self._billing.own,
             pacing=self._billing.pacing,
-            traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
+            traffic=self._clients.traffic(),
             counts_requests=True,
             overload=self._recent_overload(),
             held_producers=self.held_producers,

@@ -27,7 +27,7 @@ class Coordinator:
     def __init__(self, logs):
         self.logs, self.watch, self.now_ms = logs, spreading.Watch(), 0
 
-    def run(self, nodes, seconds, settle_ms=DEFAULTS.settle_ms):
+    def run(self, nodes, seconds, settle_ms=DEFAULTS.settle_ms, full=()):
         """Let time pass with these nodes, and return the kinds of the steps."""
         kinds, found = [], shares(self.logs, nodes, ())
         for _ in range(0, seconds, 5):
@@ -37,7 +37,10 @@ class Coordinator:
             watch = spreading.with_load(watch, partitions, traffic, self.now_ms)
             self.watch, occasion = spreading.due(watch, self.now_ms, 60_000, settle_ms)
             if occasion is not None:
-                steps, _ = spreading.steps_for(occasion, self.logs)
+                steps, _ = spreading.steps_for(occasion, self.logs, full=full)
+                self.watch, steps = spreading.paced(
+                    self.watch, occasion, steps, self.logs, self.now_ms, full
+                )
                 self.logs = applied(self.logs, steps)
                 found = shares(self.logs, nodes, ())
                 kinds += ["split" if step.slots else "move" for step in steps]
@@ -74,6 +77,52 @@ def test_a_member_that_keeps_crashing_gets_nothing_and_delays_only_splits():
 def test_a_member_gets_no_log_until_it_has_settled():
     cluster = Coordinator(loaded(logs_of(("a", 6), ("a", 6)), BUSY))
     assert [cluster.run("ab", seconds, settle_ms=30_000) for seconds in (30, 5)] == [[], ["move"]]
+
+
+def test_a_member_that_returns_gets_twice_as_many_busy_logs_in_each_round():
+    cluster = Coordinator(loaded(logs_of(*[("a", 1)] * 20), dict.fromkeys(range(1, 21), 10_000)))
+    rounds = [len(cluster.run("ab", seconds)) for seconds in (15, 20, 20, 600)]
+    assert rounds == [1, 2, 4, 3]
+
+
+def test_idle_logs_move_at_once():
+    assert len(Coordinator(logs_of(*[("a", 1)] * 20)).run("ab", 15)) == 10
+
+
+def test_a_full_member_gets_no_log_but_gives_its_own_away():
+    cluster = Coordinator(loaded(logs_of(("a", 6), ("a", 6)), BUSY))
+    assert cluster.run("ab", 40, full="ab") == []
+    assert cluster.run("ab", 20, full="a") == ["move"]
+    cluster = Coordinator(loaded(logs_of(("a", 6), ("a", 6)), BUSY))
+    assert cluster.run("ab", 900, full="b") == []
+    assert cluster.run("abc", 15, full="b") == ["move"]
+    assert {log.node for log in cluster.logs.values()} == {"a", "c"}
+
+
+def test_a_load_that_follows_a_log_does_not_send_it_back_for_five_minutes():
+    cluster, moves = Coordinator(logs_of(("a", 4), ("b", 4), ("a", 4))), []
+    for minute in range(12):
+        # Whichever process has two logs seems to have nearly all of the load.
+        nodes = [log.node for log in cluster.logs.values()]
+        rates = {
+            vcid: 20_000 if nodes.count(log.node) == 2 else 100
+            for log in cluster.logs.values()
+            for vcid in log.vcids
+        }
+        before = cluster.logs = loaded(cluster.logs, rates)
+        cluster.run("ab", 60)
+        moves += [(minute, name) for name in before if cluster.logs[name].node != before[name].node]
+    assert moves
+    for (first, name), (second, other) in itertools.combinations(moves, 2):
+        assert name != other or second - first >= 5
+
+
+def test_more_logs_are_advised_only_against_a_clear_imbalance():
+    nearly_even = logs_of(("a", 4), ("a", 3), ("b", 3), ("b", 2))
+    assert any(step.slots for step in plan(nearly_even, "ab", is_bounded=False))
+    assert not spreading.stays_uneven(plan(nearly_even, "ab"), nearly_even, "ab")
+    uneven = logs_of(("a", 12), ("b", 0), ("b", 0), ("b", 0))
+    assert spreading.stays_uneven(plan(uneven, "ab"), uneven, "ab")
 
 
 def test_short_bursts_move_nothing():

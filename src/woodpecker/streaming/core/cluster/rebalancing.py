@@ -60,6 +60,11 @@ class LogLoad:
         return self.rates.get(COORDINATION, IDLE).request_us
 
     @property
+    def is_used(self) -> bool:
+        """Whether it has partitions, or groups that count."""
+        return bool(self.vcids or self.coordination_us)
+
+    @property
     def load(self) -> float:
         """The load of all its slots."""
         return sum(load_of(bytes_s, time_us) for _, bytes_s, time_us in self.slots().values())
@@ -115,7 +120,7 @@ def plan(
     is_loaded = sum(log.load for log in logs.values()) >= SMALL.bytes_s
     if not is_loaded:
         logs = {name: replace(log, rates={}) for name, log in logs.items()}
-    used = {name: log for name, log in logs.items() if log.vcids or log.coordination_us}
+    used = {name: log for name, log in logs.items() if log.is_used}
     draft = _Draft(used, nodes, zones, most_splits, room)
     # Every change lowers the sum of the squared loads, so this ends [C414].
     while draft.improve():

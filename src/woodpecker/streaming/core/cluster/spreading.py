@@ -3,11 +3,15 @@
 Every move pauses producers and every split is permanent, so an imbalance must last. It is timed for
 each process, because bursts that hit the processes in turn are no imbalance. A *share* is the load
 of a process divided by the average. Times are on the coordinator's monotonic clock.
+
+The clients of a moved log reconnect, which is work for its new process, and hides its load for a
+while. So a new process gets its logs gradually [C734], and busy ones do not pass logs around [C735].
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import field, replace
 
@@ -24,7 +28,8 @@ from woodpecker.streaming.core.cluster.rebalancing import (
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.requests.splits import RebalanceStep
 
-RETRY_MS = 300_000
+RETRY_MS = STAY_AWAY_MS = 300_000
+NEW_MS, ROUND_PAUSE_MS = 120_000, 10_000
 MOVE_ABOVE, SPLIT_ABOVE = 1.25, 1.5  # shares
 
 
@@ -38,6 +43,7 @@ class Watch:
         uneven: since when each process has had a share that justifies moves.
         strained: the same for splits.
         retry_ms: until when an imbalance is left alone, because a plan has failed.
+        left: when a plan last moved a log away from a process, by both their names.
     """
 
     joined: Mapping[tuple[str, str], float] = field(default_factory=dict)
@@ -45,6 +51,7 @@ class Watch:
     uneven: Mapping[str, float] = field(default_factory=dict)
     strained: Mapping[str, float] = field(default_factory=dict)
     retry_ms: float = -math.inf
+    left: Mapping[tuple[str, str], float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,9 +118,14 @@ def steps_for(
     logs: Mapping[str, LogLoad],
     zones: Mapping[str, str] = NO_ZONES,
     most_splits: int = MOST_SPLITS,
+    full: Collection[str] = (),
 ) -> tuple[list[RebalanceStep], str]:
-    """Return the steps that an occasion justifies, and the reason for them."""
-    nodes = occasion.nodes
+    """Return the steps that an occasion justifies, and the reason for them.
+
+    A process that is ``full``, because its clients wait, takes part only to give logs away [C735].
+    """
+    before = _shares_after((), logs, occasion.nodes)
+    nodes = [node for node in occasion.nodes if node not in full or before[node] >= 1]
     steps = plan(logs, nodes, zones, most_splits=0)
     if occasion.has_changed:
         return steps, "the members had changed"
@@ -125,9 +137,54 @@ def steps_for(
     helped = [node for node in (*occasion.strained, *occasion.uneven) if node in touched]
     if not helped:
         return [], ""
-    before = _shares_after((), logs, nodes)
     node = max(helped, key=before.__getitem__)
     return steps, f"{node} had {before[node]:.0%} of the average load"
+
+
+def paced(
+    watch: Watch,
+    occasion: Occasion,
+    steps: Sequence[RebalanceStep],
+    logs: Mapping[str, LogLoad],
+    now_ms: float,
+    full: Collection[str] = (),
+) -> tuple[Watch, list[RebalanceStep]]:
+    """Return those steps of ``steps_for`` that are to be taken now, and remember them."""
+    left = {place: at_ms for place, at_ms in watch.left.items() if now_ms - at_ms < STAY_AWAY_MS}
+    new = {node for (node, _), since in watch.joined.items() if now_ms - since < NEW_MS}
+    moves = [step for step in steps if not step.slots and logs[step.pchannel].is_used]
+    delayed = {step.pchannel for step in moves if (step.pchannel, step.target) in left}
+    is_loaded = sum(log.load for log in logs.values()) >= SMALL.bytes_s
+    if is_loaded and not any(step.slots for step in steps):
+        room = Counter([*new, *(log.node for log in logs.values() if log.is_used)])
+        for step in sorted(moves, key=lambda step: logs[step.pchannel].load):
+            if step.target in new and step.pchannel not in delayed:
+                room[step.target] -= 1
+                if room[step.target] < 0:
+                    delayed.add(step.pchannel)
+    kept = [step for step in steps if step.pchannel not in delayed]
+    # The other steps may have helped only together with the delayed ones.
+    if delayed and _spread(kept, logs, occasion.nodes) > _spread((), logs, occasion.nodes):
+        kept = []
+    left |= {(step.pchannel, step.source): now_ms for step in moves if step in kept}
+    if occasion.has_changed and new and (delayed or not new.isdisjoint(full)):
+        watch = replace(watch, changed_ms=now_ms + ROUND_PAUSE_MS)
+    return replace(watch, left=left), kept
+
+
+def stays_uneven(
+    steps: Sequence[RebalanceStep], logs: Mapping[str, LogLoad], nodes: Sequence[str]
+) -> bool:
+    """Return whether a plan leaves an imbalance for which more logs would be worth their cost."""
+    is_loaded = sum(log.load for log in logs.values()) >= SMALL.bytes_s
+    most = MOVE_ABOVE if is_loaded else SPLIT_ABOVE
+    return bool(_outliers(_shares_after(steps, logs, nodes), most))
+
+
+def _spread(
+    steps: Sequence[RebalanceStep], logs: Mapping[str, LogLoad], nodes: Sequence[str]
+) -> float:
+    return sum(share**2 for share in _shares_after(steps, logs, nodes).values())
 
 
 def _shares(partitions: Mapping[str, float], loads: Mapping[str, float]) -> dict[str, float]:
