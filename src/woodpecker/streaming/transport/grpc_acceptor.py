@@ -4,6 +4,11 @@ grpc.aio asks its core for one call at a time, which takes up to four iterations
 one event per iteration on average. On a busy server, calls then expire in the backlog, and their
 retries keep it full. gRPC has no option for either, so this module uses its private methods. Any
 version may change those, so ``grpc_trial.py`` imports and tries it before a server relies on it.
+
+The scheduler's short iterations do not replace this, because calls wait in gRPC before they reach
+it, and the members' own calls wait among them. With iterations of 5 ms and 400 concurrent callers,
+plain grpcio 1.85 answered 35 calls a second, and another member's call timed out after 9 s. With this
+module it answered 640, and that call usually took 80 ms.
 """
 
 from __future__ import annotations
