@@ -362,6 +362,7 @@ class NodeStatus:
     memory: MemoryReport | None = None  # None from older versions
     counts_requests: bool = False  # whether ``traffic`` has them, unlike that of older versions
     overload: Overload | None = None
+    has_many_new_clients: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,7 @@ from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_rebalancing import check_messages, notices, send
 
 from woodpecker.cli.cluster.rebalance import plan_lines
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.cluster.traffic import BATCH_US, LOOKUP_US, RECORD_US
 from woodpecker.streaming.core.groups.records import home_of
@@ -88,6 +89,27 @@ def test_two_busy_homes_are_separated_once_all_members_count_requests(has_older,
     usual = Statuses._frame
     monkeypatch.setattr(Statuses, "_frame", frame)
     run_cluster(scenario, members=2, pchannels=4, balance_interval_ms=3_000)
+
+
+@pytest.mark.parametrize(("storm_s", "moved_s"), [(0, 0), (20, 30), (300, 120)])
+def test_a_new_member_gets_a_log_once_clients_have_stopped_connecting(storm_s, moved_s):
+    async def storm(scheduler):
+        for _ in range(storm_s):
+            scheduler.queues[Kind.LOGIN].work_us += 100_000
+            await asyncio.sleep(1)
+
+    async def scenario(cluster):
+        await cluster.client.create_channel("orders", partitions=4)
+        storming = asyncio.ensure_future(storm(cluster.nodes["n0"].scheduler))
+        await asyncio.sleep(4)
+        await cluster.grow()
+        begun_s = asyncio.get_running_loop().time()
+        while not cluster.nodes["n1"].owners:
+            await asyncio.sleep(1)
+        assert moved_s - 6 <= asyncio.get_running_loop().time() - begun_s < moved_s + 6
+        await cancel_and_wait(storming)
+
+    run_cluster(scenario, members=2, pchannels=2, balance_interval_ms=3_000)
 
 
 @pytest.mark.usefixtures("costly_commits")

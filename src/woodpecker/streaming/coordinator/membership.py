@@ -80,6 +80,7 @@ class Membership:
         self._overloads: dict[str, Overload | None] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
         self._counts_requests: dict[str, bool] = {}
+        self.crowded_ms = -math.inf  # when a node last reported many new clients
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
@@ -407,6 +408,8 @@ class Membership:
         self._overloads[frame.node] = frame.overload
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
         self._counts_requests[frame.node] = frame.counts_requests
+        if frame.has_many_new_clients:
+            self.crowded_ms = self._runtime.monotonic_ms()
         changed = {status.pchannel: status for status in frame.pchannels}
         if frame.is_full:
             self._statuses[frame.node] = changed

@@ -170,6 +170,8 @@ class Rebalancer:
         is_lagging = any(map(balancer.is_lagging, self._assigner.records().values()))
         if is_lagging or not (balancer.policy.balance and self._context.may_decide()):
             return
+        if spreading.waits_for_clients(self._watch, self._membership.crowded_ms, now_ms):
+            return
         settings = self._context.settings
         self._watch, occasion = spreading.due(
             self._watch, now_ms, settings.balance_interval_ms, settings.settle_ms

@@ -23,12 +23,16 @@ CONNECTING = (Kind.CONNECT, Kind.HANDSHAKE, Kind.LOGIN, Kind.METADATA)
 
 
 class ClientMeter:
-    """Gives the traffic of a node's logs, including the load of their clients."""
+    """Gives the traffic of a node's logs, including the load of their clients.
+
+    Attributes:
+        load: as the last call of ``traffic`` has found it.
+    """
 
     def __init__(self, context: NodeContext, owners: Mapping[str, PchannelOwner]) -> None:
         self._context, self._owners = context, owners
         self._counted_ms, self._work_us = context.runtime.monotonic_ms(), self._work_so_far()
-        self._load = ClientLoad()
+        self.load = ClientLoad()
 
     def traffic(self) -> Sequence[LogTraffic]:
         """Return a report for each log that is not idle."""
@@ -36,7 +40,7 @@ class ClientMeter:
             self._count((now_ms - self._counted_ms) / 1000)
             self._counted_ms = now_ms
         reports = [traffic for owner in self._owners.values() if (traffic := owner.traffic)]
-        return with_clients(reports, self._load)
+        return with_clients(reports, self.load)
 
     def _count(self, seconds: float) -> None:
         before, self._work_us = self._work_us, self._work_so_far()
@@ -47,7 +51,7 @@ class ClientMeter:
             for name, owner in self._owners.items()
             if (leader := owner.serving) is not None
         }
-        self._load = client_load(logs, empty_us=empty_us, connection_us=connection_us)
+        self.load = client_load(logs, empty_us=empty_us, connection_us=connection_us)
 
     def _work_so_far(self) -> tuple[int, int]:
         queues = self._context.scheduler.queues

@@ -115,6 +115,7 @@ class Statuses:
             pacing=self._billing.pacing,
             traffic=self._clients.traffic(),
             counts_requests=True,
+            has_many_new_clients=self._clients.load.has_many_new_clients,
             overload=self._recent_overload(),
             held_producers=self.held_producers,
             health=None if self._checkups is None else self._checkups.report,

@@ -251,6 +251,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
             )
         ],
         counts_requests=True,
+        has_many_new_clients=True,
         overload=OVERLOAD,
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.splits.slots import slot_of
 # An empty answer is followed by the next request, which costs more than the answer.
 IDLE_FACTOR = 2.5
 SESSION_US = 1  # in each second, because a million sessions fill the memory of a usual process
+MANY_NEW_US = 50_000  # the time of connections in a second, which is enough for about fifty clients
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +42,11 @@ class ClientLoad:
 
     slots: Mapping[str, Mapping[int, tuple[int, float]]] = field(default_factory=dict)
     connection_us: float = 0.0
+
+    @property
+    def has_many_new_clients(self) -> bool:
+        """Whether so many clients are connecting that a move should wait for them [C736]."""
+        return self.connection_us >= MANY_NEW_US
 
 
 def client_load(

@@ -29,7 +29,7 @@ from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.requests.splits import RebalanceStep
 
 RETRY_MS = STAY_AWAY_MS = 300_000
-NEW_MS, ROUND_PAUSE_MS = 120_000, 10_000
+NEW_MS, ROUND_PAUSE_MS, CALM_MS = 120_000, 10_000, 10_000
 MOVE_ABOVE, SPLIT_ABOVE = 1.25, 1.5  # shares
 
 
@@ -84,6 +84,19 @@ def with_load(
         uneven={node: watch.uneven.get(node, now_ms) for node in _outliers(found, MOVE_ABOVE)},
         strained={node: watch.strained.get(node, now_ms) for node in strained},
     )
+
+
+def waits_for_clients(watch: Watch, crowded_ms: float, now_ms: float) -> bool:
+    """Return whether plans wait for the clients that reconnect after a member's return [C736].
+
+    Args:
+        crowded_ms: when a process last had many new clients.
+    """
+    return now_ms - crowded_ms < CALM_MS and bool(_new_nodes(watch, now_ms))
+
+
+def _new_nodes(watch: Watch, now_ms: float) -> set[str]:
+    return {node for (node, _), since in watch.joined.items() if now_ms - since < NEW_MS}
 
 
 def due(
@@ -151,7 +164,7 @@ def paced(
 ) -> tuple[Watch, list[RebalanceStep]]:
     """Return those steps of ``steps_for`` that are to be taken now, and remember them."""
     left = {place: at_ms for place, at_ms in watch.left.items() if now_ms - at_ms < STAY_AWAY_MS}
-    new = {node for (node, _), since in watch.joined.items() if now_ms - since < NEW_MS}
+    new = _new_nodes(watch, now_ms)
     moves = [step for step in steps if not step.slots and logs[step.pchannel].is_used]
     delayed = {step.pchannel for step in moves if (step.pchannel, step.target) in left}
     is_loaded = sum(log.load for log in logs.values()) >= SMALL.bytes_s
