@@ -12,7 +12,10 @@ from typing import Any
 
 from woodpecker.kafka.wire.frames import Request
 
-HEARTBEATS = frozenset({"Heartbeat", "ConsumerGroupHeartbeat", "ShareGroupHeartbeat"})
+# A member sends no heartbeats while it waits for the response to the last two.
+HEARTBEATS = frozenset(
+    {"Heartbeat", "ConsumerGroupHeartbeat", "ShareGroupHeartbeat", "JoinGroup", "SyncGroup"}
+)
 
 
 class HeldHeartbeats:

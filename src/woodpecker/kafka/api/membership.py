@@ -8,7 +8,7 @@ from functools import partial
 from typing import TypeVar
 
 from woodpecker.kafka.api.group_access import all_topics, check_newcomer
-from woodpecker.kafka.api.login import check, check_group
+from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
@@ -168,9 +168,13 @@ async def _ask(
         running = context.coordinator.find(group)
         running.watch(staying, context.session.heartbeats)
         # Each kind of request has its own type of answer, which only the caller knows.
-        return await running.ask(make)  # type: ignore[return-value]
+        answer: Answer = await running.ask(make)  # type: ignore[assignment]
     except KafkaRefusal as error:
         return failed(group_error_of(error))
+    if isinstance(answer, Joined):
+        # The member's next request may have to wait for its turn on this connection.
+        running.watch(answer.member, context.session.heartbeats)
+    return answer
 
 
 async def sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
@@ -201,6 +205,26 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
         protocol_name=synced.protocol,
         assignment=synced.assignment,
     )
+
+
+def heartbeat_at_once(
+    context: RequestContext, request: HeartbeatRequest
+) -> HeartbeatResponse | None:
+    """Answer a heartbeat that only renews a session, or return None for any other."""
+    name, member, session = request.group_id, request.member_id, context.session
+    if not (name and is_admitted(context)) or refusal(context, Action.USE_GROUP, name):
+        return None
+    try:
+        running = context.coordinator.find(name)
+    except KafkaRefusal:
+        return None
+    instance, generation = request.group_instance_id or "", request.generation_id
+    error = running.renew(Beat(call=0, member=member, instance=instance, generation=generation))
+    if error is None:
+        return None
+    session.was_admitted = True
+    running.watch(member, session.heartbeats)
+    return HeartbeatResponse(error_code=error)
 
 
 async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
