@@ -103,7 +103,8 @@ def main():
     is_on_disk = (given.store or ("disk" if given.case == "crowd" else "bucket")) == "disk"
     if GO is None and not is_on_disk:
         return NEEDS_GO
-    settings = {name: value for name, value in os.environ.items() if name.startswith("WOODPECKER_")}
+    kept = ("WOODPECKER_", "FLEET_")
+    settings = {name: value for name, value in os.environ.items() if name.startswith(kept)}
     environment = clean_env(**KEYS, **settings)
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())

@@ -48,6 +48,7 @@ var (
 	common     []kgo.Opt
 	background = context.Background()
 	stopped    atomic.Bool
+	traced     atomic.Int32
 
 	// The lock guards everything below it.
 	lock     sync.Mutex
@@ -158,9 +159,19 @@ func produce() {
 	}
 }
 
+// The consumers of the group that FLEET_TRACE names log all that they do, which shows what they wait for.
+func loggerOf(group string) kgo.Logger {
+	if group != os.Getenv("FLEET_TRACE") {
+		return kgo.BasicLogger(os.Stderr, kgo.LogLevelNone, nil)
+	}
+	name := fmt.Sprintf(" consumer %d ", traced.Add(1))
+	return kgo.BasicLogger(os.Stderr, kgo.LogLevelDebug, func() string { return time.Now().Format("15:04:05.000") + name })
+}
+
 func consume(group, topic string, index int) {
 	isJoined := false
 	client := connect(
+		kgo.WithLogger(loggerOf(group)),
 		kgo.ConsumerGroup(group),
 		kgo.ConsumeTopics(topic),
 		// Java and librdkafka wait this long for records, and franz-go ten times as long.
