@@ -7,6 +7,7 @@ import os
 import select
 import socket
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -44,11 +45,18 @@ def keep_alive(sock: socket.socket, *, after_s: int, dead_ms: int) -> None:
 
 def has_hung_up(sock: socket.socket) -> bool:
     """Return whether the peer has closed its side, even behind unread bytes. Only Linux can tell."""
-    if not hasattr(select, "POLLRDHUP") or (descriptor := _descriptor(sock)) < 0:
-        return False
-    poll = select.poll()
-    poll.register(descriptor, select.POLLRDHUP)
-    return bool(poll.poll(0))
+    return bool(hung_up_among([sock]))
+
+
+def hung_up_among(sockets: Iterable[socket.socket]) -> list[socket.socket]:
+    """Return those sockets for which ``has_hung_up`` holds, with one system call."""
+    if not hasattr(select, "POLLRDHUP"):
+        return []
+    poll, known = select.poll(), {_descriptor(sock): sock for sock in sockets}
+    known.pop(-1, None)
+    for descriptor in known:
+        poll.register(descriptor, select.POLLRDHUP)
+    return [known[descriptor] for descriptor, _ in poll.poll(0)] if known else []
 
 
 def unsent_bytes(transport: asyncio.WriteTransport) -> int:

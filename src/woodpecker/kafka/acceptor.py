@@ -14,14 +14,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
+from woodpecker.kafka.arrivals import Arrival, Arrivals
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.runtime.tasks import TaskSet
 
 # A client that finds the backlog full tries again only after seconds. Linux allows 4,096 by default.
 BACKLOG = 8192
-ACCEPT_US = 200
-RETRY_S = 0.05
+ACCEPT_US, ADMIT_US = 15, 200
+ACCEPTS_AT_ONCE = 128
+RETRY_S, BEHIND_S = 0.05, 0.005
 WARN_EVERY_MS = 60_000
 
 _log = logging.getLogger("woodpecker.kafka")
@@ -40,13 +42,19 @@ class Acceptor:
         make: Returns the protocol for a connection to the listener of that name.
         why_full: Says why no further connection fits, or returns "". It is told how many are
             accepted and have no protocol yet.
+        is_behind: Says whether so many handshakes wait that further ones should not begin. It is
+            told how many connections are admitted and have no protocol yet.
     """
 
     def __init__(
         self, runtime: Runtime, make: Callable[[str], asyncio.BaseProtocol],
         why_full: Callable[[int], str] = lambda _: "",
+        is_behind: Callable[[int], bool] = lambda _: False,
     ) -> None:  # fmt: skip
         self._runtime, self._make, self._why_full = runtime, make, why_full
+        self._is_behind = is_behind
+        self.arrivals = Arrivals()
+        self._is_in_line = False
         self._names: dict[socket.socket, str] = {}
         self._closed: list[_Closed] = []  # by ``refuse``
         self._timers: dict[socket.socket, asyncio.TimerHandle] = {}
@@ -89,6 +97,7 @@ class Acceptor:
             self._closed.append(_Closed(name, listener.family, listener.getsockname()))
             self._unwatch(listener)
             listener.close()
+        self.arrivals.close()
 
     def resume(self) -> None:
         """Listen again after ``refuse``. Repeat this, in case another program has had a port."""
@@ -111,9 +120,10 @@ class Acceptor:
 
     def _watch(self, listener: socket.socket) -> None:
         try:
-            asyncio.get_running_loop().add_reader(listener.fileno(), self._line_up, listener)
+            asyncio.get_running_loop().add_reader(listener.fileno(), self._accept, listener)
         except NotImplementedError:  # on Windows
             self._try_later(listener)
+            self._accept(listener)
 
     def _unwatch(self, listener: socket.socket) -> None:
         if (timer := self._timers.pop(listener, None)) is not None:
@@ -122,37 +132,54 @@ class Acceptor:
             asyncio.get_running_loop().remove_reader(listener.fileno())
 
     def _try_later(self, listener: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        self._timers[listener] = loop.call_later(RETRY_S, self._line_up, listener)
-
-    def _line_up(self, listener: socket.socket) -> None:
         self._unwatch(listener)
-        self._scheduler.join(Kind.CONNECT, partial(self._accept, listener))
+        loop = asyncio.get_running_loop()
+        self._timers[listener] = loop.call_later(RETRY_S, self._watch, listener)
 
     def _accept(self, listener: socket.socket) -> None:
-        if listener not in self._names:
-            return
-        if problem := self._why_full(self._unattached):
+        """Empty the system's backlog, in which nobody could skip the clients that have left."""
+        for _ in range(ACCEPTS_AT_ONCE):
+            if len(self.arrivals) >= BACKLOG:
+                self._try_later(listener)
+                return
+            if problem := self._why_full(len(self.arrivals) + self._unattached):
+                break
+            try:
+                accepted, _ = listener.accept()
+            except (BlockingIOError, ConnectionError):  # nobody waits, or the client has left
+                break
+            except OSError as error:
+                problem = f"{error.strerror}. Raise the limit on open files, or add members"
+                break
+            accepted.settimeout(0)
+            self.arrivals.add(
+                Arrival(accepted, self._names[listener], self._runtime.monotonic_ms())
+            )
+            self._scheduler.charge(Kind.CONNECT, ACCEPT_US)
+            self._line_up()
+        if problem:
             self._warn(problem)
             self._try_later(listener)
+
+    def _line_up(self) -> None:
+        if self.arrivals and not self._is_in_line:
+            self._is_in_line = True
+            self._scheduler.join(Kind.CONNECT, self._admit)
+
+    def _admit(self) -> None:
+        if self.arrivals and self._is_behind(self._unattached):
+            loop = asyncio.get_running_loop()
+            loop.call_later(BEHIND_S, self._scheduler.join, Kind.CONNECT, self._admit)
             return
-        try:
-            accepted, _ = listener.accept()
-        except (BlockingIOError, ConnectionError):  # nobody waits, or the client has left
-            self._watch(listener)
-            return
-        except OSError as error:
-            self._warn(f"{error.strerror}. Raise the limit on open files, or add members")
-            self._try_later(listener)
-            return
-        self._unattached += 1
-        self._attaching.spawn(self._attach(accepted, self._names[listener]), "accept a client")
-        self._scheduler.charge(Kind.CONNECT, ACCEPT_US)
-        self._scheduler.join(Kind.CONNECT, partial(self._accept, listener))
+        self._is_in_line = False
+        if (arrival := self.arrivals.take(self._runtime.monotonic_ms())) is not None:
+            self._unattached += 1
+            self._attaching.spawn(self._attach(arrival.sock, arrival.listener), "admit a client")
+            self._scheduler.charge(Kind.CONNECT, ADMIT_US)
+            self._line_up()
 
     async def _attach(self, sock: socket.socket, name: str) -> None:
         try:
-            sock.settimeout(0)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             loop = asyncio.get_running_loop()
             await loop.connect_accepted_socket(partial(self._make, name), sock)

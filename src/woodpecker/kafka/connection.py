@@ -19,7 +19,14 @@ from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, unsent_b
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
-from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT, REQUEST_US, cost_us, kind_of
+from woodpecker.kafka.request_costs import (
+    AT_ONCE_US,
+    BATCH_US,
+    PRODUCED_SHIFT,
+    REQUEST_US,
+    cost_us,
+    kind_of,
+)
 from woodpecker.kafka.request_memory import RequestMemory
 from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
 from woodpecker.kafka.response_memory import ResponseMemory
@@ -59,6 +66,9 @@ LINGER_S = 0.5
 UNREAD_MS = 30_000
 # A client that has had no response for this long waits for the store, whatever its settings.
 STALLED_S = 2.0
+# A connection remembers the refused batches of this many producers and partitions, so that no later
+# batch overtakes them. Beyond that it is closed, which keeps the order too.
+REFUSED_MAX_COUNT = 100_000
 PROBE_S = 15  # the silence after which TCP keepalive checks that the client still exists
 # These requests wait for other clients, and so do not delay the end of their connection.
 OPEN_ENDED = frozenset({"Fetch", "ShareFetch", "JoinGroup", "SyncGroup"})
@@ -84,6 +94,9 @@ class HangUp(Exception):
 Answer = Callable[[Request], Awaitable[object]]
 """Handles any request but Produce, and returns the body of its response or ``Last``."""
 
+AtOnce = Callable[[Request], object]
+"""Does the same if that needs no wait, and otherwise returns None."""
+
 
 class Producing(Protocol):
     """Handles the Produce requests of one connection. ``api/produce.py`` describes the methods."""
@@ -103,7 +116,7 @@ class Shared:
     """
 
     runtime: Runtime
-    handlers_for: Callable[[KafkaConnectionState], tuple[Answer, Producing]]
+    handlers_for: Callable[[KafkaConnectionState], tuple[Answer, AtOnce, Producing]]
     refuses_clients: Callable[[], bool] = lambda: False
     budget: RequestShares = field(default_factory=RequestShares)
     limit_log: LimitLog = field(default_factory=LimitLog)
@@ -134,7 +147,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._client = Client()
         self._arriving: RequestMemory | None = None  # for a large request that is incomplete
         self._shared = shared
-        self._answer, self._producing = shared.handlers_for(self.session)
+        self._answer, self._at_once, self._producing = shared.handlers_for(self.session)
         self._reader = FrameReader(
             self.session, shared.received, shared.envelopes, HELD_MAX_BYTES // HELD_MAX_COUNT
         )
@@ -149,7 +162,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_in_line = self._is_flushing = False
         self._is_reading = self._is_writable = True
         self._is_closing = False  # by the server's decision
-        self._is_lost = False
+        self._is_lost = self.has_produced = False
         self._is_counted = False  # by the budget
         self._deadline: asyncio.TimerHandle | None = None  # for the first request, or for closing
         self._transport: asyncio.Transport | None = None
@@ -329,12 +342,18 @@ class KafkaConnection(asyncio.BufferedProtocol):
         waiting, started, producing = self._waiting, self._started, self._producing
         scheduler, left_us, current = self._shared.scheduler, self._turn_us, None
         if waiting and type(waiting[0]) is ProduceCall:
+            self.has_produced = True
             producing.begin_turn()
         while waiting and left_us > 0 and self._is_writable:
             started.append(call := waiting.popleft())
             if isinstance(call, Call):
-                kind = kind_of(call, self.session)
-                scheduler.charge(kind, cost_us(call, self.session), self._account)
+                request, session = call.request, self.session
+                session.client, session.version = request.client, request.version
+                if (answer := self._at_once(request)) is not None:
+                    scheduler.charge(kind_of(call, session), AT_ONCE_US, self._account)
+                    self._fill(call, answer)
+                    break
+                scheduler.charge(kind_of(call, session), cost_us(call, session), self._account)
             else:
                 left_us -= BATCH_US * len(call.batches) + (call.size >> PRODUCED_SHIFT)
                 if producing.start(call):
@@ -357,9 +376,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._flush_soon()
                 call = self._start_ready()
             if type(call) is Call:
-                request, session = call.request, self.session
-                session.client, session.version = request.client, request.version
-                answer = await self._answer(request)
+                answer = await self._answer(call.request)
                 # Otherwise it has freed the connection, and another request may be the current one.
                 if self._current is call:
                     self._current = self._handler = None
@@ -509,7 +526,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def count_idle(self, passed_ms: int) -> int:
         """Add to the time without any received byte or pending response, and return that time."""
         is_busy = self._waiting or self._started
-        self._idle_ms = 0 if is_busy else self._idle_ms + passed_ms
+        silent_ms = (self._now_s() - self._answered_s) * 1000
+        self._idle_ms = 0 if is_busy else round(min(self._idle_ms + passed_ms, silent_ms))
         return self._idle_ms
 
     def look_after(self) -> None:
@@ -518,10 +536,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # A client that has given up sends its batches again, so those that wait here must not start.
         if not self._is_reading and transport and has_hung_up(transport.get_extra_info("socket")):
             transport.abort()
+        if len(self.session.producers.refused) > REFUSED_MAX_COUNT and not self._is_closing:
+            self._hang_up(HangUp("it has not sent very many refused batches again"))
         # The caches of a silent client would keep leaders that have ended.
-        if not any(type(call) is Call for call in self._started):
-            self.session.idle_partitions.drop_outdated()
-            self.session.share_session.detach_ended()
+        session = self.session
+        has_caches = session.idle_partitions.watched or session.share_session.attached
+        if has_caches and not any(type(call) is Call for call in self._started):
+            session.idle_partitions.drop_outdated()
+            session.share_session.detach_ended()
 
     def close(self) -> None:
         """Start no more requests, answer those that have begun, and then close the connection.

@@ -92,6 +92,7 @@ class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and the settings.
 
     ``feature_level`` returns the store's level, which may be a moment old, and never raises.
+    ``has_newest_level`` returns whether that is known to be the highest level of this version.
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
@@ -112,6 +113,7 @@ class RequestContext:
     administration: Administration | None = None
     settings: BrokerSettings = DEFAULTS
     feature_level: Callable[[], Awaitable[int]] = _newest_level
+    has_newest_level: Callable[[], bool] = lambda: False
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
     has_stepped_aside: Callable[[], bool] = lambda: False

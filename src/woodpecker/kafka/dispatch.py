@@ -105,7 +105,6 @@ _ANSWERS: dict[type[Any], Answer] = {
     acls_api.DeleteAclsRequest: acls.delete,
     passwords_api.DescribePasswordsRequest: passwords.describe,
     passwords_api.AlterPasswordsRequest: passwords.alter,
-    session_api.SaslHandshakeRequest: login.begin,
     session_api.SaslAuthenticateRequest: login.authenticate,
 }
 # These change nothing, but wait for the store. Those that follow each other can share that wait.
@@ -123,7 +122,21 @@ _READS = frozenset(
         transaction_admin_api.DescribeProducersRequest,
     }
 )
-_BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest)
+# A crowd sends mostly these, and a task would be a third of their cost.
+_AT_ONCE: dict[type[Any], Callable[[RequestContext, Any], object]] = {
+    groups_api.HeartbeatRequest: membership.heartbeat_at_once,
+    session_api.SaslHandshakeRequest: login.begin,
+    session_api.SaslAuthenticateRequest: login.authenticate_at_once,
+}
+
+
+def answer_at_once(context: RequestContext, request: Request) -> object:
+    """Return what ``answer`` would if that needs no wait, or else None without any change."""
+    kind = type(request.body)
+    if (handle := _AT_ONCE.get(kind)) is not None:
+        return None if context.session.changes.tasks else handle(context, request.body)
+    is_versions = request.body is None or kind is session_api.ApiVersionsRequest
+    return versions_offered(request) if is_versions and context.has_newest_level() else None
 
 
 async def answer(context: RequestContext, request: Request) -> object:
@@ -137,7 +150,9 @@ async def answer(context: RequestContext, request: Request) -> object:
         return versions_offered(request, await context.feature_level())
     changes = context.session.changes
     may_free = (changes.tasks or kind in CHANGED_BY) and await changes.admit(request.body)
-    if kind not in _BEFORE:
+    if isinstance(request.body, session_api.SaslHandshakeRequest):
+        return login.begin(context, request.body)
+    if kind is not session_api.SaslAuthenticateRequest:
         login.admit_request(context, request.api.name)
     if request.api.key in REFUSED:
         return unsupported.refuse(context, request.api)

@@ -89,7 +89,7 @@ class LocalPort:
         level = KnownLevel(records, env.runtime)
         await level.load()
         context = start_backend(self._parts, member, env, records, brokers, self.settings)
-        self.context = replace(context, feature_level=level.get)
+        self.context = replace(context, feature_level=level.get, has_newest_level=level.is_newest)
         await self._server.serve(self.context)
 
     async def until_served(self) -> None:

@@ -7,6 +7,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.runtime.scheduler import Kind
 
 REQUEST_US = 150  # of a small request that needs a task
+AT_ONCE_US = 80  # of one that does not
 BATCH_US = 25
 # Shifts that turn a size into microseconds. Other requests have many more fields than Produce.
 PRODUCED_SHIFT, FETCHED_SHIFT, DECODED_SHIFT = 8, 10, 3

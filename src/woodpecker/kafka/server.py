@@ -8,24 +8,25 @@ import logging
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from operator import attrgetter
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.machine import open_files_limit
 from woodpecker.kafka.acceptor import Acceptor
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
-from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
+from woodpecker.kafka.connection import LINGER_S, Answer, AtOnce, KafkaConnection, Producing, Shared
 from woodpecker.kafka.connection_limit import connection_limit
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.dispatch import answer
+from woodpecker.kafka.dispatch import answer, answer_at_once
 from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
 from woodpecker.kafka.request_shares import RequestShares
 from woodpecker.kafka.session import KafkaConnectionState
-from woodpecker.kafka.stalled_producers import StalledProducers
-from woodpecker.kafka.tls_stream import Handshakes, TlsStream
+from woodpecker.kafka.stalled_producers import StalledProducers, may_matter
+from woodpecker.kafka.tls_stream import QUEUED_MOST, Handshakes, TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
+from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.runtime.tasks import cancel_and_wait
 
 CLOSE_WAIT_MS = 2_000.0
@@ -34,7 +35,11 @@ IDLE_MS = 600_000
 IDLE_CHECK_MS = 5_000
 HEALTH_CHECK_MS = 250
 STALL_CHECK_MS = 500
+# Looking at a connection takes this long. So that it takes at most a hundredth of the time, the
+# rounds of a server with very many connections are further apart.
+LOOK_US, LOOK_SHARE, LOOKS_AT_ONCE = 5, 0.01, 200
 
+_HAS_PRODUCED = attrgetter("has_produced")
 _log = logging.getLogger("woodpecker.kafka")
 
 
@@ -89,7 +94,7 @@ class KafkaServer:
     def __init__(self, runtime: Runtime, *, tls: ssl.SSLContext | None = None) -> None:
         self._runtime = runtime
         self._tls = tls
-        self._acceptor = Acceptor(runtime, self._accept, self._why_full)
+        self._acceptor = Acceptor(runtime, self._accept, self._why_full, self._is_behind)
         self._handshakes = Handshakes(Scheduler())
         self._connections: dict[KafkaConnection, None] = {}
         self._unwatch: Callable[[], None] = lambda: None
@@ -165,10 +170,14 @@ class KafkaServer:
         count = self.connections + self.handshakes + unattached
         return self._limit.reason if count >= self._limit.most else ""
 
-    def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
+    def _is_behind(self, unattached: int) -> bool:
+        return self._tls is not None and self._handshakes.queued + unattached >= QUEUED_MOST
+
+    def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, AtOnce, Producing]:
         context = replace(self._context, session=session)
         context = replace(context, topics=SeenTopics(context))
-        return functools.partial(answer, context), ProduceHandler(context)
+        at_once = functools.partial(answer_at_once, context)
+        return functools.partial(answer, context), at_once, ProduceHandler(context)
 
     async def _close_idle(self) -> None:
         """Close idle connections. TCP keepalive misses a vanished client behind a proxy.
@@ -178,16 +187,16 @@ class KafkaServer:
         now_ms = self._runtime.monotonic_ms
         passed_ms, stalls = 0, StalledProducers(now_ms())
         while True:
-            await self._runtime.sleep_ms(STALL_CHECK_MS)
-            passed_ms += STALL_CHECK_MS
+            pause_ms = max(STALL_CHECK_MS, int(self.connections * LOOK_US / LOOK_SHARE / 1000))
+            await self._runtime.sleep_ms(pause_ms)
+            passed_ms += pause_ms
             since_ms = self._context.since_departure_ms()
             if passed_ms < IDLE_CHECK_MS and not stalls.are_likely(now_ms(), since_ms):
                 continue
-            for connection in list(self._connections):
-                connection.look_after()
-            idle_ms = {one: one.count_idle(passed_ms) for one in self._connections}
+            # A client may have sent a request while the others were looked at.
+            idle_ms = {one: one.count_idle(0) for one in await self._look_after_all(passed_ms)}
             stalled, ordinary = stalls.to_close(idle_ms, now_ms(), since_ms)
-            for connection in stalled + [one for one, ms in idle_ms.items() if ms > IDLE_MS]:
+            for connection in stalled:
                 connection.abort()
             for connection in ordinary:
                 brokers = await self._context.brokers.all(connection.session.listener)
@@ -195,6 +204,21 @@ class KafkaServer:
                 if len(brokers) > 1 and connection.count_idle(0):
                     connection.abort()
             passed_ms = 0
+
+    async def _look_after_all(self, passed_ms: int) -> list[KafkaConnection]:
+        """Close the idle connections, and return those that may belong to a stalled producer."""
+        connections, suspects = list(self._connections), []
+        for begin in range(0, len(connections), LOOKS_AT_ONCE):
+            some = connections[begin : begin + LOOKS_AT_ONCE]
+            if begin:
+                await self._context.scheduler.turn(Kind.BACKGROUND, LOOK_US * len(some))
+            for connection in filter(self._connections.__contains__, some):
+                connection.look_after()
+                if connection.count_idle(passed_ms) > IDLE_MS:
+                    connection.abort()
+                elif may_matter(connection.session):
+                    suspects.append(connection)
+        return [one for one in suspects if one in self._connections]
 
     async def _turn_away(self) -> None:
         """Disconnect all clients while this member has stepped aside [C355].
@@ -215,7 +239,7 @@ class KafkaServer:
         watch = ProducerWatch()
         while True:
             await self._runtime.sleep_ms(SAMPLE_MS)
-            self._context.report_producers(watch.look(self._connections))
+            self._context.report_producers(watch.look(filter(_HAS_PRODUCED, self._connections)))
 
     def _recheck_permissions(self) -> None:
         """Close the connections that have lost their credential, or now need one.
@@ -241,6 +265,11 @@ class KafkaServer:
     def handshakes(self) -> int:
         """The number of further connections, whose handshakes of TLS have not finished."""
         return len(self._handshakes.unfinished)
+
+    @property
+    def arrivals(self) -> int:
+        """The number of new connections that wait to be admitted."""
+        return len(self._acceptor.arrivals)
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""

@@ -8,6 +8,7 @@ ordinary one, which is not reserved for its transaction coordinator. Other clien
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Protocol, TypeVar
 
@@ -81,6 +82,12 @@ class StalledProducers:
             elif not has_started:
                 ordinary.append(one)
         return closed, ordinary
+
+
+def may_matter(session: KafkaConnectionState) -> bool:
+    """Return whether ``to_close`` needs to be told of a connection."""
+    has_looked = session.lacks_coordinator or session.txn_lookup_ms > -math.inf
+    return has_looked or session.has_added_offsets or not session.was_admitted
 
 
 def _client(connection: _HasSession) -> tuple[str, str]:

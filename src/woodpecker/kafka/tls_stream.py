@@ -19,6 +19,8 @@ from woodpecker.runtime.threads import Threads, post
 
 HANDSHAKE_S = 60.0
 HELLO_US, FINISH_US = 200, 400  # what the two steps of a handshake take on the event loop
+# No connection is admitted while this many hellos wait for the thread, which answers them in order.
+QUEUED_MOST = 64
 EARLY_MAX_BYTES = 64 << 10
 # OpenSSL's buffer never shrinks, so a large response passes through it in pieces.
 PIECE_BYTES = 256 << 10
@@ -33,12 +35,14 @@ class Handshakes:
 
     Attributes:
         unfinished: The streams whose handshakes have neither succeeded nor failed.
+        queued: The number of hellos that the thread has yet to answer.
     """
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
         self.thread = Threads("woodpecker-tls", 1)
         self.unfinished: dict[TlsStream, None] = {}
+        self.queued = 0
 
 
 class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
@@ -91,21 +95,27 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
             self._continue()
         elif self._early is None:
             self._early = bytearray()
+            self._handshakes.queued += 1
             self._handshakes.thread.put(partial(self._answer_hello, asyncio.get_running_loop()))
         elif len(self._early) > EARLY_MAX_BYTES:
             self.abort()
 
     def _answer_hello(self, loop: asyncio.AbstractEventLoop) -> None:
         """Take the first step of the handshake on the thread, unless the client has left."""
-        if self in self._handshakes.unfinished:
-            try:
+        has_failed = True
+        try:
+            if self in self._handshakes.unfinished:
                 self._tls.do_handshake()
-            except ssl.SSLError as error:
-                has_failed = not isinstance(error, ssl.SSLWantReadError)
-                post(loop, self._send_hello, has_failed)
+        except ssl.SSLError as error:
+            has_failed = not isinstance(error, ssl.SSLWantReadError)
+        finally:
+            post(loop, self._send_hello, has_failed)
 
     def _send_hello(self, has_failed: bool) -> None:  # noqa: FBT001  it is posted
         early, self._early = self._early, None
+        self._handshakes.queued -= 1
+        if self not in self._handshakes.unfinished:
+            return
         self._handshakes.scheduler.charge(Kind.HANDSHAKE, HELLO_US)
         if has_failed:
             self.close()

@@ -55,6 +55,8 @@ def server_context(access: Access) -> ssl.SSLContext | None:
     if access.tls_cert is None:
         raise InvalidRequest("a node with TLS needs tls_cert and tls_key, not tls_ca alone")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    # Each ticket costs the handshake time, and a client that resumes its session gets a new one.
+    context.num_tickets = 1
     if access.tls_ca is not None:
         context.verify_mode = ssl.CERT_REQUIRED
     return _filled(context, access)

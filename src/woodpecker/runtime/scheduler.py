@@ -26,7 +26,7 @@ BURST_US, BURST_SHARE = 20_000, 0.1
 # Even a turn that finds its client gone takes some time.
 LEAST_TURN_US = 5
 # After this wait, a turn has at least the producers' weight. Clients give up after 10 s or more.
-PATIENCE_S = 3.0
+PATIENCE_S = 6.0
 
 
 class Kind(StrEnum):
@@ -50,18 +50,21 @@ class Kind(StrEnum):
 
 
 # While several kinds wait, they get time in proportion to these weights, or else to 1. A consumer
-# that falls out of the cache, a lost session and an abandoned login each cause more work later. The
-# other requests of new clients must not outweigh the producers that are there already.
+# that falls out of the cache, a lost session and an abandoned login each cause more work later. New
+# clients are admitted more slowly than their first requests are served, so that they wait only once.
 WEIGHTS = {
-    Kind.BACKGROUND: 16.0,
-    Kind.FOLLOW: 8.0,
+    Kind.BACKGROUND: 32.0,
+    Kind.FOLLOW: 16.0,
+    Kind.PRODUCE: 8.0,
+    Kind.GROUP: 4.0,
+    Kind.LOGIN: 4.0,
+    Kind.METADATA: 4.0,
+    Kind.CATCH_UP: 4.0,
+    Kind.COMMIT: 4.0,
+    Kind.CONNECT: 2.0,
     Kind.HEARTBEAT: 4.0,
-    Kind.PRODUCE: 4.0,
-    Kind.CATCH_UP: 2.0,
-    Kind.COMMIT: 2.0,
-    Kind.LARGE: 2.0,
-    Kind.LOGIN: 2.0,
-    Kind.TRANSACTION: 2.0,
+    Kind.LARGE: 4.0,
+    Kind.TRANSACTION: 4.0,
     Kind.EMPTY_ANSWER: 0.25,
 }
 

@@ -41,8 +41,9 @@ def produce_request(topic, data, *, index=0, acks=-1):
 
 def bare_connection(answer=None, **shared):
     """A connection without a server, whose requests go to ``answer``."""
+    handlers = answer, lambda _: None, None
     return KafkaConnection(
-        Shared(runtime=SystemRuntime(), handlers_for=lambda _: (answer, None), **shared), ""
+        Shared(runtime=SystemRuntime(), handlers_for=lambda _: handlers, **shared), ""
     )
 
 
@@ -161,7 +162,8 @@ class Service:
         self.node, env = service._member.node, native._env
         self._coordinator = service._member.coordinator
         context = start_backend(parts, service._member, env, self.records, self)
-        self.context = replace(context, feature_level=KnownLevel(self.records, self.runtime).get)
+        level = KnownLevel(self.records, self.runtime)
+        self.context = replace(context, feature_level=level.get, has_newest_level=level.is_newest)
         self.server = KafkaServer(self.runtime)
         parts.push_async_callback(self.server.close)
 

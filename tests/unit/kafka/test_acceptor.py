@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 
-from woodpecker.kafka.acceptor import ACCEPT_US, Acceptor
+from woodpecker.kafka.acceptor import ADMIT_US, Acceptor
+from woodpecker.kafka.arrivals import IN_ORDER_MS, Arrival, Arrivals
 from woodpecker.kafka.connection_limit import connection_limit
+from woodpecker.kafka.wire.frames import write_request
+from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.scheduler import ITERATION_US, Scheduler
 
 
 @asynccontextmanager
-async def accepting(most=1_000):
+async def accepting(most=1_000, is_behind=lambda _: False):
     """Yield an acceptor, its open transports, and a function that connects to it."""
     transports = []
 
@@ -26,7 +30,7 @@ async def accepting(most=1_000):
     def why_full(unattached):
         return "it is full" if len(transports) + unattached >= most else ""
 
-    acceptor = Acceptor(SystemRuntime(), lambda _: Noting(), why_full)
+    acceptor = Acceptor(SystemRuntime(), lambda _: Noting(), why_full, is_behind)
     address = "127.0.0.1", await acceptor.bind("", "127.0.0.1", 0)
     acceptor.start(Scheduler())
     with ExitStack() as stack:
@@ -59,7 +63,7 @@ def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop, mon
                 counts.add(len(transports))
             peers = [one.get_extra_info("peername") for one in transports]
             assert sorted(peers) == sorted(one.getsockname() for one in crowd)
-            assert len(counts) > 80 * ACCEPT_US / ITERATION_US
+            assert len(counts) > 80 * ADMIT_US / ITERATION_US
 
     monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
     pytest.importorskip(loop).run(play())
@@ -87,6 +91,61 @@ async def test_a_port_that_refuses_serves_again_even_if_another_program_had_it(c
         acceptor.resume()
         connect()
         await until(lambda: len(transports) == 2)
+
+
+async def test_nobody_is_admitted_while_the_handshakes_are_behind():
+    behind = [True]
+    async with accepting(is_behind=lambda _: behind[0]) as (acceptor, transports, connect):
+        connect()
+        await until(lambda: acceptor.arrivals)
+        await asyncio.sleep(0.05)
+        assert not transports
+        behind[0] = False
+        await until(lambda: transports)
+
+
+@pytest.fixture
+def line():
+    """Return a line, and a function that adds a connection and returns its client's socket."""
+    arrivals = Arrivals()
+    with ExitStack() as stack:
+
+        def arrive(name, at_ms):
+            client, accepted = map(stack.enter_context, socket.socketpair())
+            accepted.settimeout(0)
+            arrivals.add(Arrival(accepted, name, at_ms))
+            return client
+
+        yield arrivals, arrive
+
+
+def test_in_a_line_that_outlasts_the_clients_patience_the_newest_goes_first(line):
+    arrivals, arrive = line
+    for at_ms, name in enumerate("abcd"):
+        arrive(name, at_ms)
+    moments_ms = IN_ORDER_MS, IN_ORDER_MS + 2, IN_ORDER_MS + 2, IN_ORDER_MS + 2
+    assert [arrivals.take(now_ms).listener for now_ms in moments_ms] == [*"adcb"]
+    assert arrivals.take(IN_ORDER_MS + 2) is None
+
+
+@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux tells who has left")
+def test_clients_that_have_left_are_dropped_unless_they_may_have_sent_batches(line):
+    arrivals, arrive = line
+    versions = write_request(18, 0, 1, "app", ApiVersionsRequest())
+    produce = (20).to_bytes(4) + bytes(20)
+    sent = {
+        "nothing": b"",
+        "versions": versions,
+        "hello": b"\x16\x03\x01\x02\x00\x01" + bytes(500),
+        "produce": produce,
+        "both": versions + produce,
+    }
+    for name, data in sent.items():
+        with arrive(name, 0) as client:
+            client.sendall(data)
+    arrive("waiting", 0).sendall(versions)
+    kept = iter(lambda: arrivals.take(IN_ORDER_MS + 1), None)
+    assert [one.listener for one in kept] == ["waiting", "both", "produce"]
 
 
 def test_the_limit_spares_files_and_memory_and_names_what_is_short():

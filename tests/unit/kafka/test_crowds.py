@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
@@ -183,6 +184,42 @@ async def test_a_session_does_not_expire_while_its_heartbeat_is_queued():
             client.send(groups_api.HeartbeatRequest(**who))
             await asyncio.sleep(20)
         assert (await client.answer(groups_api.HeartbeatRequest)).error_code == Error.NONE
+
+
+@on_virtual_time
+async def test_a_new_member_keeps_its_id_and_its_session_while_its_requests_are_queued():
+    protocols = [groups_api.Protocol(name="range", metadata=b"")]
+    join = partial(
+        groups_api.JoinGroupRequest,
+        group_id="g", session_timeout_ms=6_000, rebalance_timeout_ms=60_000, protocol_type="x",
+        protocols=protocols,
+    )  # fmt: skip
+    async with a_service() as service:
+        client = service.connect()
+
+        async def after_a_wait(asked, version):
+            with held(service, Kind.GROUP):
+                client.send(asked, version)
+                await asyncio.sleep(20)
+            answer = await client.answer(type(asked), version)
+            assert answer.error_code == Error.NONE
+            return answer
+
+        member = (await client.ask(join(member_id=""), 5)).member_id
+        joined = await after_a_wait(join(member_id=member), 5)
+        who = {"group_id": "g", "generation_id": joined.generation_id, "member_id": member}
+        await after_a_wait(groups_api.SyncGroupRequest(**who, assignments=[]), 3)
+
+
+@on_virtual_time
+async def test_a_connection_that_never_repeats_its_refused_batches_is_closed(monkeypatch, caplog):
+    monkeypatch.setattr("woodpecker.kafka.connection.REFUSED_MAX_COUNT", 2)
+    async with a_service() as service:
+        await a_client(service)
+        (connection,) = service.server._connections
+        connection.session.producers.refused |= {(1, number): (0, 0) for number in range(3)}
+        await asyncio.sleep(10)
+        assert (service.server.connections, "refused batches" in caplog.text) == (0, True)
 
 
 @on_virtual_time

@@ -47,7 +47,7 @@ class Handlers:
 
     def of(self, session):
         self.notify = session.producers.notify
-        return self.answer, self
+        return self.answer, lambda _: None, self
 
     async def answer(self, request):
         await self.released.wait()

@@ -139,11 +139,11 @@ async def test_a_stream_of_new_clients_does_not_starve_an_old_one():
 @on_virtual_time
 async def test_a_kind_cannot_save_up_time():
     busy = Busy(Scheduler())
-    busy.add("early", Kind.PRODUCE, 100)
+    busy.add("early", Kind.GROUP, 100)
     for _ in range(100):
         await asyncio.sleep(0)
     busy.used_us.clear()
-    busy.add("late", Kind.HEARTBEAT, 100)
+    busy.add("late", Kind.METADATA, 100)
     used_us = await busy.run(10)
     assert abs(used_us["early"] - used_us["late"]) <= 200
 

@@ -54,7 +54,7 @@ _DENIED = {
 # ----------------------------------------------------------------------------------------- login
 
 
-async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
     """Handle SaslHandshake, which selects a mechanism and lists the supported ones."""
     session = context.session
     offered = [*HASHES, PLAIN] if session.is_private or context.settings.is_for_tests else [*HASHES]
@@ -71,13 +71,22 @@ async def authenticate(
     context: RequestContext, request: SaslAuthenticateRequest
 ) -> SaslAuthenticateResponse | Last:
     """Handle the next message of a login. A wrong one closes the connection."""
+    if (answer := authenticate_at_once(context, request)) is not None:
+        return answer
+    return await _by_token(context, bytes(request.auth_bytes).decode(errors="replace"))
+
+
+def authenticate_at_once(
+    context: RequestContext, request: SaslAuthenticateRequest
+) -> SaslAuthenticateResponse | Last | None:
+    """Do the same, or return None for a token, whose check may have to wait."""
     if not context.session.mechanism:
         text = "a login must begin with a SASL handshake that selects the mechanism"
         return Last(
             SaslAuthenticateResponse(error_code=Error.ILLEGAL_SASL_STATE, error_message=text)
         )
     if context.session.mechanism == OAUTHBEARER:
-        return await _by_token(context, bytes(request.auth_bytes).decode(errors="replace"))
+        return None
     try:
         text = _answer(context, bytes(request.auth_bytes).decode())
     except (refusals.Refused, UnicodeDecodeError) as error:

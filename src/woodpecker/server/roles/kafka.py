@@ -39,6 +39,7 @@ NO_CERTIFICATES = (
 COUNTS = {
     "connections": "open connections of Kafka's clients",
     "handshakes": "further ones, whose handshakes of TLS have not finished",
+    "arrivals": "further ones, which wait to be admitted",
 }
 
 _log = logging.getLogger("woodpecker.kafka")
@@ -114,7 +115,9 @@ class KafkaRole:
 
         async def serve() -> None:
             await brokers.wait_until_listed(node.incarnation)
-            await server.serve(replace(context, feature_level=level.get))
+            await server.serve(
+                replace(context, feature_level=level.get, has_newest_level=level.is_newest)
+            )
 
         self._start_serving(process, serve)
         self._warn_if_unprotected(is_open=member.authorizer.is_open)

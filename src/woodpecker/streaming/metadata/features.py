@@ -63,6 +63,10 @@ class KnownLevel:
         """Read the level from the store. Raises: WoodpeckerError."""
         self._level = max(self._level, await find_level(self._records))
 
+    def is_newest(self) -> bool:
+        """Return whether it is the highest level of this version, so that it cannot change."""
+        return self._level == LEVEL
+
     async def get(self) -> int:
         """Return the level as of a moment ago, or the last known one if the store is slow or down."""
         if self._level < LEVEL:

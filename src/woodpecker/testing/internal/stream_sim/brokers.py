@@ -69,7 +69,9 @@ async def broker(
         )
         server = KafkaServer(runtime)
         parts.push_async_callback(server.close)
-        await server.serve(replace(context, feature_level=level.get))
+        await server.serve(
+            replace(context, feature_level=level.get, has_newest_level=level.is_newest)
+        )
         yield Side(
             member=member, server=server, partitions=context.partitions, groups=context.groups
         )
