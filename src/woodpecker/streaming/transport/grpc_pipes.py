@@ -18,13 +18,16 @@ from google.protobuf.message import DecodeError
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.direct import HELD_BYTES, Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
 
 CAPACITY = 2  # frames that wait beside gRPC's own buffers
 SMALL_BYTES = 16 << 10  # a frame up to this size is decoded at once
+# A full pipe passes one frame in each iteration of the event loop, which on a busy server is too few
+# for a consumer of small batches. So on a direct connection, this much of small frames may wait too.
+BURST_BYTES = 32 << 10
 
 
 class FramePipes:
@@ -52,7 +55,8 @@ class FramePipes:
         self._decode = decode
         self._decoding = decoding
         self._encoding_work, self._decoding_work = budgets or (WorkBudget(), WorkBudget())
-        self._is_writing = self._has_ended = False
+        self._is_writing = self._has_ended = self._is_bursting = False
+        self._burst_bytes = 0
         self._written = asyncio.Event()
 
     def offer(self, frame: Any) -> bool:
@@ -61,8 +65,15 @@ class FramePipes:
 
     async def send(self, frame: Any) -> None:
         """See ``Stream.send``."""
-        if not self.offer(frame):
+        if not (self.offer(frame) or (self._is_bursting and self._squeeze(frame))):
             await self.out.put(frame)
+            self._burst_bytes = 0
+
+    def _squeeze(self, frame: Any) -> bool:
+        if not isinstance(data := self._encoded(frame), bytes):
+            return False
+        self._burst_bytes += len(data)
+        return self._burst_bytes <= BURST_BYTES and self.out.squeeze(data)
 
     async def drain(self) -> None:
         """Wait until the route has taken all frames, or ``end_draining`` is called."""
@@ -87,6 +98,7 @@ class FramePipes:
             data: bytes = (
                 frame if isinstance(frame, bytes) else await self._encoding_work.run(frame)
             )
+            self._is_bursting = direct is not None and len(data) <= HELD_BYTES
             await route.write(data, has_more=self.out.has_frames)
             # An idle stream must not keep its last frame, which may be large.
             del frame, data
@@ -94,12 +106,15 @@ class FramePipes:
             self._written.set()
 
     def _write_soon(self, direct: Direct, frame: Any) -> bool:
+        data = self._encoded(frame)
+        return isinstance(data, bytes) and (direct.write_soon(data) or self.out.offer(data))
+
+    def _encoded(self, frame: Any) -> bytes | Generator[int, None, bytes] | None:
         try:
-            data = self._encode(frame)
+            return self._encode(frame)
         except (TypeError, ValueError):
             # The writing task meets the same error, and reports it.
-            return False
-        return isinstance(data, bytes) and (direct.write_soon(data) or self.out.offer(data))
+            return None
 
     async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""

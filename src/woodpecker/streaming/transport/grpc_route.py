@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import grpc.aio
@@ -34,6 +35,8 @@ COMING, COMING_BYTES = b"\xf5\x7f", 6  # field 2046, followed by a fixed32
 WORK_FRAME_BYTES = 8 << 10
 # So does a producer that sends single messages.
 PRODUCE_FRAME_BYTES = 1 << 10
+# A consumer's frames count as much if they come this quickly, unlike the progress of an idle one.
+QUICK_S = 0.1
 
 
 class GrpcRoute:
@@ -55,7 +58,7 @@ class GrpcRoute:
         self.memory: FrameMemory | None = None
         self._call = call
         self._settings = settings
-        self._passed_bytes = 0
+        self._passed_bytes, self._passed_s = 0, -inf
         self._least_frame_bytes = least_frame_bytes
         self._direct: Direct | None = None
         self._reads: Direct | None = None
@@ -139,7 +142,9 @@ class GrpcRoute:
             self._direct.abort()
 
     def _counted(self, frame: bytes) -> bytes:
-        self._passed_bytes += max(len(frame), self._least_frame_bytes)
+        before_s, self._passed_s = self._passed_s, asyncio.get_running_loop().time()
+        quick_bytes = PRODUCE_FRAME_BYTES if self._passed_s - before_s < QUICK_S else 0
+        self._passed_bytes += max(len(frame), self._least_frame_bytes, quick_bytes)
         if self._passed_bytes >= self._settings.direct_from_bytes:
             self.busy.set()
         return frame

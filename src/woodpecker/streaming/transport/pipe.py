@@ -58,6 +58,14 @@ class Pipe(Generic[Frame]):
         self.wake()
         return True
 
+    def squeeze(self, frame: Frame) -> bool:
+        """Do the same as ``offer``, but regardless of the capacity. The caller must bound this."""
+        if not self._takes_more or self._senders:
+            return False
+        self._append(frame)
+        self.wake()
+        return True
+
     async def put(self, frame: Frame) -> None:
         """Add a frame once there is room. Raises: Refused(UNKNOWN): closed, refused or cut."""
         if self.offer(frame):

@@ -13,7 +13,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.transport import direct, direct_port
+from woodpecker.streaming.transport import direct, direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import HEADER
 from woodpecker.streaming.transport.grpc_server import GrpcServer
@@ -202,6 +202,43 @@ async def test_small_frames_that_are_sent_together_share_one_write(monkeypatch):
         monkeypatch.setattr(transport, "write", lambda data: (writes.append(data), write(data)))
         await exchange(stream, 1, 2)
         assert len(writes) == 1
+
+
+async def test_a_backlog_of_small_frames_needs_far_fewer_iterations_than_it_has_frames():
+    iterations, ended_at = [0], []
+
+    async def count():
+        while True:
+            iterations[0] += 1
+            await asyncio.sleep(0)
+
+    async def work(stream):
+        while (credit := await stream.receive()).consumer == 0:
+            messages = frames.Messages(payloads=[payload_of(credit.size_bytes)])
+            await stream.send(frames.Data(consumer=1, seqs=[0], ticks=[0], messages=messages))
+        counting = asyncio.ensure_future(count())
+        for seq in range(500):
+            messages = frames.Messages(payloads=[bytes(100)])
+            await stream.send(frames.Data(consumer=1, seqs=[seq], ticks=[0], messages=messages))
+        ended_at.append(iterations[0])
+        counting.cancel()
+        await stream.receive()
+
+    async with opened(work=work) as (_, _, stream):
+        await until_direct(stream)
+        await stream.send(frames.Credit(consumer=1, size_bytes=1))
+        assert [(await stream.receive()).seqs[0] for _ in range(500)] == list(range(500))
+        assert ended_at[0] < 50
+
+
+@pytest.mark.parametrize(("quick_s", "is_busy"), [(60, True), (0, False)])
+async def test_small_frames_make_a_consumers_stream_busy_if_they_are_frequent(
+    quick_s, is_busy, monkeypatch
+):
+    monkeypatch.setattr(grpc_route, "QUICK_S", quick_s)
+    async with opened() as (_, _, stream):
+        await exchange(stream, 1, 1, 1)
+        assert stream._route.busy.is_set() == is_busy
 
 
 async def test_an_idle_connection_gives_its_buffer_back(monkeypatch):
