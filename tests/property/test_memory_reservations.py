@@ -37,7 +37,12 @@ async def play(steps, sizes):
             stall(number)
 
     is_stalling = False
-    clients = [Reservation(budget, str, partial(on_turn, number)) for number in range(CLIENTS)]
+    clients = [
+        Reservation(
+            budget, str, partial(on_turn, number), usage=budget.new_usage() if number % 2 else None
+        )
+        for number in range(CLIENTS)
+    ]
     for number, action, size in steps:
         if action == "end":
             clients[number].release()
@@ -45,6 +50,7 @@ async def play(steps, sizes):
             getattr(clients[number], action)(size)
         held = {part.purpose: part.held_bytes for part in budget.report().parts}
         assert held["responses"] <= BUDGET // 8
+        assert held["light_responses"] < BUDGET // 32 + budget.responses.step_bytes
         assert held["large_responses"] < BUDGET // 8 + LARGE_COPIES * LARGEST
         assert sum(held.values()) >= sum(one.size_bytes for one in clients if not one.is_waiting)
     # From now on, clients give back only what they must, and then ask again at once.

@@ -27,7 +27,7 @@ class ResponseMemory:
         self.last_bytes, self.is_starved = 0, False
         self._budget = budget
         self._turn = asyncio.Event()
-        self.next = Reservation(budget, name, self._turn.set)
+        self.next = Reservation(budget, name, self._turn.set, usage=budget.new_usage())
         self.unsent: list[tuple[Line[Reservation], int]] = []
 
     async def wait(self, most_ms: float) -> bool:
@@ -60,4 +60,4 @@ class ResponseMemory:
         """Return the memory of all finished responses."""
         while self.unsent:
             line, cost_bytes = self.unsent.pop()
-            self._budget.add(line, -cost_bytes)
+            self._budget.add(line, -cost_bytes, self.next.usage)

@@ -247,7 +247,8 @@ async def test_encoded_topics_follow_their_partitions_and_the_version():
 
 async def test_a_fetch_that_got_no_memory_counts_towards_the_next_turn():
     one = ResponseMemory(budget := MemoryBudget(), str)
-    budget.add(budget.responses, budget.limit_bytes)
+    for line in (budget.responses, budget.light):
+        budget.add(line, budget.limit_bytes)
     assert not one.next.ask(2 << 20)
     assert not await one.wait(0)
     assert (one.is_starved, one.last_bytes) == (True, STARVED_BYTES)

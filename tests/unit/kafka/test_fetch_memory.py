@@ -17,6 +17,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -60,7 +61,7 @@ async def fetched_bytes(client, **asked):
 async def stalled_crowd(service):
     """Return clients whose unsent responses take all the memory."""
     crowd = []
-    while service.node.memory.responses.admits(BUDGET):
+    while service.node.memory.responses.admits(len(BATCH)):
         crowd.append(client := service.connect())
         client.writelines = lambda _, client=client: client._connection.pause_writing()
         client.send(fetch_of())
@@ -78,7 +79,10 @@ async def test_a_response_is_cut_to_the_budget_but_any_batch_is_served():
 
 @on_virtual_time
 async def test_stalled_clients_are_dropped_only_when_another_waits():
-    async with a_backlog() as (service, client):
+    async with (
+        a_backlog() as (service, client),
+        service.node.memory.reserve(Purpose.LIGHT_RESPONSES, BUDGET),
+    ):
         crowd = await stalled_crowd(service)
         await asyncio.sleep(10)
         assert not any(one.is_closed for one in crowd)

@@ -480,11 +480,12 @@ class _FetchPoll:
         memory, responses = self._context.memory, self._context.session.responses
         offset, line = read.next_offset, memory.responses
         most_bytes = min(most_bytes, line.step_bytes - memory.small_bytes)
-        # A consumer that keeps up does not queue behind those that catch up.
-        is_small = offset >= partition.end or (
-            not line.admits(self._size + most_bytes)
-            and partition.is_near_end(offset, memory.small_bytes - self._size)
-        )
+        is_small = offset >= partition.end
+        if not is_small and not line.admits(self._size + most_bytes):
+            # A consumer that keeps up does not queue behind those that catch up [C722].
+            is_small = partition.is_near_end(offset, memory.small_bytes - self._size)
+            room_bytes = max(memory.light.step_bytes, responses.next.size_bytes) - self._size
+            most_bytes = min(most_bytes, max(room_bytes, 1))
         may_read = is_small or self._admit(most_bytes)
         while may_read or (not self._is_starved and await responses.wait(self._left_ms)):
             if (found := await self._fetch(offset, partition, most_bytes)) is not None:

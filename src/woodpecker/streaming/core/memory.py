@@ -11,11 +11,15 @@ they first asked. Nobody waits while holding a reservation, so there is no deadl
 After each disconnection it gets twice the time, so a slow client finishes in the end.
 
 [C543] A request that arrives slowly moves to a part of its own, where it delays only its like.
+
+[C722] Memory cannot be taken back from a client on a slow link, so one part is kept for the clients
+that have held little, and briefly. They wait for it beside their place in line, the lightest first.
+Nothing is known of new clients, so they come last and together get only half of that part.
 """
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_left, insort
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Generic, NamedTuple, TypeVar
@@ -34,6 +38,12 @@ STALL_MS = 2_000
 UNSEEN_STALL_MS, SLOWEST_BYTES_MS = 10_000, 1_000
 # The doubling ends at these values, so that a client that never reads cannot keep memory for good.
 LONGEST_STALL_MS, MOST_CUTS = 32_000, 10
+# A light client's responses hold no more than this much for this long, on average.
+LIGHT_BYTES, LIGHT_MS = 1 << 20, 500
+# What a client has held counts half as much after each response, and after each such time without
+# one. It never counts for more than this many times the limit.
+RESTED_MS, MOST_USE = 10_000, 16
+_NEW_RANK, _TICKET_BITS = LIGHT_BYTES * LIGHT_MS + 1, 64
 
 
 class Purpose(StrEnum):
@@ -43,6 +53,7 @@ class Purpose(StrEnum):
     REQUESTS = "requests"
     SLOW_REQUESTS = "slow_requests"
     RESPONSES = "responses"
+    LIGHT_RESPONSES = "light_responses"
     LARGE_RESPONSES = "large_responses"
     ARCHIVING = "archiving"
     TIDYING = "tidying"  # merging, moving and compacting slices
@@ -51,11 +62,12 @@ class Purpose(StrEnum):
     SESSIONS = "sessions"  # of Kafka's producers
 
 
-# With all parts full, the budget is exceeded by two thirds. ``server/memory.py`` leaves that room.
+# With all parts full, the budget is exceeded by about two thirds. ``server/memory.py`` leaves room.
 SHARES = {
     Purpose.REQUESTS: 1 / 4,
     Purpose.SLOW_REQUESTS: 1 / 32,
     Purpose.RESPONSES: 1 / 8,
+    Purpose.LIGHT_RESPONSES: 1 / 32,
     Purpose.LARGE_RESPONSES: 1 / 8,
     Purpose.ARCHIVING: 1 / 4,
     Purpose.TIDYING: 1 / 4,
@@ -171,6 +183,10 @@ class Line(Generic[Waiter]):
         self._missed_bytes = next((size for own, size, _ in self.waiting if own == ticket), 0)
         self.waiting = [one for one in self.waiting if one[0] != ticket]
 
+    def remove(self, ticket: int) -> None:
+        """Remove a waiter that another part has served."""
+        del self.waiting[bisect_left(self.waiting, (ticket,))]
+
     def end_round(self) -> int:
         """Return how much must be freed to serve all who wait.
 
@@ -192,3 +208,65 @@ class Line(Generic[Waiter]):
 
     def _fits(self, size_bytes: int) -> bool:
         return self.held_bytes + min(size_bytes, self.step_bytes) <= self.limit_bytes
+
+
+class Usage:
+    """What one client's responses hold, and how much they have lately held for how long [C722].
+
+    Attributes:
+        is_ahead: whether its last reservation came from the part for light clients.
+    """
+
+    __slots__ = ("_at_ms", "_byte_ms", "_held_bytes", "_is_known", "_most", "_waits", "is_ahead")
+
+    def __init__(self, line: LightLine[Waiter], now_ms: float) -> None:
+        self._most = min(LIGHT_BYTES, line.step_bytes) * LIGHT_MS
+        self._held_bytes, self._waits, self._byte_ms, self._at_ms = 0, 0, 0.0, now_ms
+        self._is_known = self.is_ahead = False
+
+    def add(self, by_bytes: int, now_ms: float) -> None:
+        """Count memory that the client has taken or, if negative, returned."""
+        self._advance(now_ms)
+        self._held_bytes += by_bytes
+        # A client that gives up its memory to wait for more has not had its response yet.
+        if not self._held_bytes and not self._waits:
+            self._is_known, self._byte_ms = True, self._byte_ms / 2
+
+    def add_waits(self, count: int, now_ms: float) -> None:
+        """Count reservations that begin or cease to wait. A client that waits does not rest."""
+        self._advance(now_ms)
+        self._waits += count
+
+    @property
+    def rank(self) -> int | None:
+        """Its place among the light clients, or None if it is not one."""
+        if self._byte_ms > self._most:
+            return None
+        return int(self._byte_ms) if self._is_known else _NEW_RANK
+
+    def _advance(self, now_ms: float) -> None:
+        passed_ms, self._at_ms = now_ms - self._at_ms, now_ms
+        if self._held_bytes:
+            self._byte_ms = min(self._byte_ms + self._held_bytes * passed_ms, MOST_USE * self._most)
+        elif passed_ms >= RESTED_MS and not self._waits:
+            self._is_known = True
+            self._byte_ms *= 0.5 ** (passed_ms // RESTED_MS)
+
+
+class LightLine(Line[Waiter]):
+    """The part for light clients. Its waiters also wait for the common part [C722]."""
+
+    def ticket_for(self, rank: int | None, ticket: int, size_bytes: int) -> int:
+        """Return the ticket here for a client with a ``Usage.rank``, or 0 if it may not come."""
+        if rank is None or (rank == _NEW_RANK and size_bytes > self.limit_bytes // 2):
+            return 0
+        return rank << _TICKET_BITS | ticket
+
+    def grant(self) -> Waiter | None:
+        """Reserve for the lightest waiter and return it, if there is room."""
+        if self.waiting:
+            ticket, size_bytes, _ = self.waiting[0]
+            is_new = ticket >> _TICKET_BITS == _NEW_RANK
+            if is_new and self.held_bytes + size_bytes > self.limit_bytes // 2:
+                return None
+        return super().grant()

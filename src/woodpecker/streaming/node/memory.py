@@ -15,7 +15,14 @@ from itertools import count
 from msgspec import Struct
 
 from woodpecker.streaming.core import memory as rules
-from woodpecker.streaming.core.memory import Line, MemoryPart, MemoryReport, Purpose
+from woodpecker.streaming.core.memory import (
+    LightLine,
+    Line,
+    MemoryPart,
+    MemoryReport,
+    Purpose,
+    Usage,
+)
 from woodpecker.streaming.settings import DEFAULTS
 
 CHECK_MS = 500
@@ -60,6 +67,7 @@ class MemoryBudget:
 
     Args:
         rounds_bytes: what the archive's rounds may reserve together, instead of their part [C434].
+        now_ms: a monotonic clock, by which it tells light clients from others.
 
     Attributes:
         small_bytes: a connection may hold this much in responses without a reservation.
@@ -69,7 +77,14 @@ class MemoryBudget:
         reclaimed: how often a stalled client has lost what it held.
     """
 
-    def __init__(self, limit_bytes: int = DEFAULTS.budget_bytes, *, rounds_bytes: int = 0) -> None:
+    def __init__(
+        self,
+        limit_bytes: int = DEFAULTS.budget_bytes,
+        *,
+        rounds_bytes: int = 0,
+        now_ms: Callable[[], float] = float,
+    ) -> None:
+        self.now_ms = now_ms
         self.limit_bytes = limit_bytes
         self.small_bytes = rules.small_bytes(limit_bytes)
         self.fit_bytes = limit_bytes // FIT_STEPS
@@ -78,6 +93,8 @@ class MemoryBudget:
             for purpose in (Purpose.REQUESTS, Purpose.RESPONSES, Purpose.LARGE_RESPONSES)
         }
         self.requests, self.responses, self._large = self._lines.values()
+        light_bytes = rules.part_bytes(limit_bytes, Purpose.LIGHT_RESPONSES)
+        self.light = self._lines[Purpose.LIGHT_RESPONSES] = LightLine[Reservation](light_bytes)
         slow_bytes = rules.part_bytes(limit_bytes, Purpose.SLOW_REQUESTS)
         self.slow_requests = self._lines[Purpose.SLOW_REQUESTS] = Line[Reservation](slow_bytes)
         rounds_bytes = rounds_bytes or rules.part_bytes(limit_bytes, Purpose.ARCHIVING)
@@ -138,6 +155,8 @@ class MemoryBudget:
         """Say what holds the memory, and who waits for it."""
         waiting = {purpose: line.waiting for purpose, line in self._lines.items()}
         waiting[Purpose.REQUESTS] = self.requests.waiting + self.large_frames.waiting
+        # Light clients are listed among those who wait for the common part.
+        del waiting[Purpose.LIGHT_RESPONSES]
         parts = [
             MemoryPart(
                 purpose=one.value,
@@ -163,20 +182,37 @@ class MemoryBudget:
             return self.responses, size_bytes
         return self._large, rules.LARGE_COPIES * size_bytes
 
-    def add(self, line: Line[Reservation], by_bytes: int) -> None:
+    def new_usage(self) -> Usage:
+        """Begin to follow what the responses of a new client hold."""
+        return Usage(self.light, self.now_ms())
+
+    def add(self, line: Line[Reservation], by_bytes: int, usage: Usage | None = None) -> None:
         """Count memory that was taken or, if negative, returned. Then serve those who wait."""
-        before = line.held_bytes
         line.held_bytes += by_bytes
-        while (waiter := line.grant()) is not None:
-            waiter.granted()
+        if usage is not None and by_bytes:
+            usage.add(by_bytes, self.now_ms())
+        if line.waiting:
+            by_bytes += self._serve(line)
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
-        self._grown_bytes = max(0, self._grown_bytes + line.held_bytes - before)
+        self._grown_bytes = max(0, self._grown_bytes + by_bytes)
         if self._grown_bytes > self.fit_bytes:
             self._grown_bytes = 0
             # The caller may be in the middle of reading a cache.
             asyncio.get_running_loop().call_soon(self.fit_caches)
-        if line.waiting:
+
+    def _serve(self, line: Line[Reservation]) -> int:
+        """Grant what fits, and return its size. A grant can let the next in the other line advance."""
+        lines = (self.responses, self.light) if line in (self.responses, self.light) else (line,)
+        total_bytes, is_moving = 0, True
+        while is_moving:
+            is_moving = False
+            for one in lines:
+                while (waiter := one.grant()) is not None:
+                    total_bytes += waiter.granted(one)
+                    is_moving = True
+        if line.waiting or lines[0].waiting:
             self._check_later()
+        return total_bytes
 
     # --- clients that have stalled [C542] ---
 
@@ -255,6 +291,7 @@ class Reservation:
         name: describes the client to an operator.
         on_turn: is called when a wait has ended. It must only schedule work.
         line: the part that pays, if it is for background work.
+        usage: that of its client. With it, a response may come from the part for light clients.
 
     Attributes:
         size_bytes: what it covers or, while it ``is_waiting``, what it has asked for.
@@ -264,15 +301,16 @@ class Reservation:
     def __init__(
         self, budget: MemoryBudget, name: Callable[[], str], on_turn: Callable[[], object],
         *, is_request: bool = False, line: Line[Reservation] | None = None,
+        usage: Usage | None = None,
     ) -> None:  # fmt: skip
-        self.name = name
+        self.name, self.usage = name, usage
         self.size_bytes = 0
         self.is_waiting = False
         self._budget = budget
         self._on_turn = on_turn
         self.request_line = budget.requests if is_request else line
         self._line = budget.responses
-        self._cost_bytes = self._ticket = 0
+        self._cost_bytes = self._ticket = self._light_ticket = 0
 
     def ask(self, size_bytes: int) -> bool:
         """Return whether it covers this size. If not, it gives up what it had, and waits in line."""
@@ -284,14 +322,28 @@ class Reservation:
         )
         self.size_bytes, self._line, self._cost_bytes = size_bytes, line, cost_bytes
         if line.admits(cost_bytes):
-            budget.add(line, cost_bytes)
+            if self.usage is not None:
+                self.usage.is_ahead = False
+            budget.add(line, cost_bytes, self.usage)
         else:
-            self.is_waiting, self._ticket = True, self._ticket or next(budget.tickets)
-            line.join(self._ticket, cost_bytes, self)
-            budget.add(line, 0)
+            self._line_up()
         if old_bytes:
-            budget.add(old_line, -old_bytes)
+            budget.add(old_line, -old_bytes, self.usage)
         return not self.is_waiting
+
+    def _line_up(self) -> None:
+        budget, line, usage = self._budget, self._line, self.usage
+        self.is_waiting, self._ticket = True, self._ticket or next(budget.tickets)
+        line.join(self._ticket, self._cost_bytes, self)
+        if usage is not None:
+            usage.add_waits(1, budget.now_ms())
+            if line is budget.responses:
+                self._light_ticket = budget.light.ticket_for(
+                    usage.rank, self._ticket, self._cost_bytes
+                )
+        if self._light_ticket:
+            budget.light.join(self._light_ticket, self._cost_bytes, self)
+        budget.add(line, 0)
 
     def held_in(self, line: Line[Reservation]) -> int:
         """Return how much it holds of a part."""
@@ -311,13 +363,13 @@ class Reservation:
             self.release()
         budget, old_line, old_bytes = self._budget, self._line, self._cost_bytes
         self.size_bytes = self._cost_bytes = size_bytes
-        if old_line is not budget.responses:
+        if old_line is not budget.responses and old_line is not budget.light:
             self._line, self._cost_bytes = budget.cost_of(size_bytes)
         if self._line is old_line:
-            budget.add(old_line, self._cost_bytes - old_bytes)
+            budget.add(old_line, self._cost_bytes - old_bytes, self.usage)
         else:
-            budget.add(self._line, self._cost_bytes)
-            budget.add(old_line, -old_bytes)
+            budget.add(self._line, self._cost_bytes, self.usage)
+            budget.add(old_line, -old_bytes, self.usage)
 
     def hand_over(self) -> tuple[Line[Reservation], int]:
         """Become empty, and leave it to the caller to return the memory with ``MemoryBudget.add``."""
@@ -326,25 +378,42 @@ class Reservation:
         if not self.is_waiting:
             self._ticket = 0 if held[1] else self._ticket
             return held
-        self.is_waiting = False
         held[0].leave(self._ticket)
+        if self._light_ticket:
+            self._budget.light.leave(self._light_ticket)
+        self._end_wait()
         return held[0], 0
 
     def release(self) -> None:
         """Return the memory. If it was still waiting, its next ``ask`` gets the same place."""
         if self.size_bytes:
             line, cost_bytes = self.hand_over()
-            self._budget.add(line, -cost_bytes)
+            self._budget.add(line, -cost_bytes, self.usage)
 
     def close(self) -> None:
         """Return the memory for good, and drop all that refers to the client."""
         self.release()
         self.name, self._on_turn = str, int
 
-    def granted(self) -> None:
-        """End the wait. Only the budget calls this."""
-        self.is_waiting = False
+    def granted(self, line: Line[Reservation]) -> int:
+        """End the wait, and return what the part has paid. Only the budget calls this."""
+        budget, cost_bytes = self._budget, self._cost_bytes
+        if line is budget.light:
+            budget.responses.remove(self._ticket)
+        elif self._light_ticket:
+            budget.light.remove(self._light_ticket)
+        self._line = line
+        self._end_wait()
+        if self.usage is not None:
+            self.usage.is_ahead = line is budget.light
+            self.usage.add(cost_bytes, budget.now_ms())
         self._on_turn()
+        return cost_bytes
+
+    def _end_wait(self) -> None:
+        self.is_waiting, self._light_ticket = False, 0
+        if self.usage is not None:
+            self.usage.add_waits(-1, self._budget.now_ms())
 
 
 class WorkReservation(Reservation):
@@ -352,7 +421,7 @@ class WorkReservation(Reservation):
 
     _used_bytes = 0
 
-    def use(self, size_bytes: int) -> None:
+    def fill(self, size_bytes: int) -> None:
         """Count what the work holds now. Its last message can take it beyond its reservation."""
         if size_bytes != self._used_bytes:
             self._line.used_bytes += size_bytes - self._used_bytes
@@ -361,5 +430,5 @@ class WorkReservation(Reservation):
 
     def release(self) -> None:
         """Return the memory."""
-        self.use(0)
+        self.fill(0)
         super().release()

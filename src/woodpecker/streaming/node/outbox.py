@@ -8,12 +8,13 @@ from collections import Counter, deque
 from typing import Any, Generic, TypeVar
 
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Principal
-from woodpecker.streaming.core.memory import Line
+from woodpecker.streaming.core.memory import Line, Usage
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.memory import MemoryBudget, Reservation
 from woodpecker.streaming.ports import CONNECTION, BufferedStream, PromptStream, Stream
 
 Frame = TypeVar("Frame")
+_Cost = tuple[Line[Reservation], int, Usage]  # which part holds how much of a frame, and for whom
 
 FRAME_BYTES = 256  # the approximate size of a frame that carries no data
 
@@ -32,6 +33,7 @@ class Outbox(Generic[Frame]):
 
     def __init__(self, stream: Stream[Frame, Any], memory: MemoryBudget | None = None) -> None:
         self.memory = memory or MemoryBudget()
+        self.usage = self.memory.new_usage()
         self._small_bytes = self.memory.small_bytes
         self._buffered = stream if isinstance(stream, BufferedStream) else None
         self._counted = 0  # the number of frames that count in the budget
@@ -41,15 +43,15 @@ class Outbox(Generic[Frame]):
         self._peer = principal.who.user, CONNECTION.get() or "this process"
         self._sending_bytes = 0
         self._stream = stream
-        self._frames: deque[tuple[Frame, int, bool]] = deque()
+        self._frames: deque[tuple[Frame, int, _Cost | None]] = deque()
         self._wake = asyncio.Event()
         self._room = asyncio.Event()
         self._offer = stream.offer if isinstance(stream, PromptStream) else None
         self._is_ending = self._is_idle = False
         self.size_bytes = 0
 
-    def put(self, frame: Frame, size_bytes: int = FRAME_BYTES) -> None:
-        """Queue a frame, or drop it if the stream has ended."""
+    def put(self, frame: Frame, size_bytes: int = FRAME_BYTES, usage: Usage | None = None) -> None:
+        """Queue a frame, or drop it if the stream has ended. ``usage`` replaces that of the stream."""
         if self._is_ending or (
             self._is_idle
             and size_bytes <= self._small_bytes
@@ -59,9 +61,10 @@ class Outbox(Generic[Frame]):
             return
         self._is_idle = False
         self.size_bytes += size_bytes
-        if is_counted := self.size_bytes > self._small_bytes:
-            self._count(size_bytes, 1)
-        self._frames.append((frame, size_bytes, is_counted))
+        cost = None
+        if self.size_bytes > self._small_bytes:
+            self._count(cost := self._cost_of(size_bytes, usage or self.usage), 1)
+        self._frames.append((frame, size_bytes, cost))
         self._wake.set()
 
     @property
@@ -99,14 +102,13 @@ class Outbox(Generic[Frame]):
             pass
         finally:
             while self._frames:
-                _, size_bytes, is_counted = self._frames.pop()
-                if is_counted:
-                    self._count(size_bytes, -1)
+                if (cost := self._frames.pop()[2]) is not None:
+                    self._count(cost, -1)
             self._is_ending = True
             self._room.set()
 
     async def _send_first(self) -> None:
-        frame, size_bytes, is_counted = self._frames.popleft()
+        frame, size_bytes, cost = self._frames.popleft()
         self._sending_bytes = size_bytes
         if self._counted:
             self._watch()
@@ -116,14 +118,21 @@ class Outbox(Generic[Frame]):
             if size_bytes > self._small_bytes and self._buffered is not None:
                 await self._buffered.drain()
         finally:
-            if is_counted:
-                self._count(size_bytes, -1)
+            if cost is not None:
+                self._count(cost, -1)
         self.size_bytes -= size_bytes
         self._room.set()
 
-    def _count(self, size_bytes: int, sign: int) -> None:
+    def _cost_of(self, size_bytes: int, usage: Usage) -> _Cost:
         line, cost_bytes = self.memory.cost_of(size_bytes)
-        self.memory.add(line, sign * cost_bytes)
+        # The part that admitted the messages must also hold them, or it would admit ever more.
+        if usage.is_ahead and line is self.memory.responses:
+            line = self.memory.light
+        return line, cost_bytes, usage
+
+    def _count(self, cost: _Cost, sign: int) -> None:
+        line, cost_bytes, usage = cost
+        self.memory.add(line, sign * cost_bytes, usage)
         self._held[line] += sign * cost_bytes
         self._counted += sign
         if not self._counted:

@@ -171,7 +171,7 @@ class StreamingNode:
             catalog=self.catalog,
             observer=observer,
             settings=settings,
-            budget=_tail_budget(settings, observer),
+            budget=_tail_budget(settings, observer, runtime),
             clock=ToldClock(runtime),
             node=node,
             incarnation=self._session.incarnation,
@@ -594,10 +594,12 @@ class StreamingNode:
         return leader
 
 
-def _tail_budget(settings: StreamSettings, observer: Observer) -> TailBudget:
+def _tail_budget(settings: StreamSettings, observer: Observer, runtime: Runtime) -> TailBudget:
     ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
     rounds_bytes = most_uploads(settings) * settings.archive_object_bytes
-    memory = MemoryBudget(settings.budget_bytes, rounds_bytes=rounds_bytes)
+    memory = MemoryBudget(
+        settings.budget_bytes, rounds_bytes=rounds_bytes, now_ms=runtime.monotonic_ms
+    )
     return TailBudget(settings.tail_bytes, ephemeral_bytes, observer, memory)
 
 

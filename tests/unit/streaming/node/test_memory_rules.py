@@ -9,7 +9,7 @@ import textwrap
 import pytest
 
 from woodpecker.streaming.core import memory as rules
-from woodpecker.streaming.core.memory import Line
+from woodpecker.streaming.core.memory import LightLine, Line, Usage
 from woodpecker.streaming.node.memory import CUT_REMEMBERED_S, MemoryBudget, Reservation
 from woodpecker.testing import virtual
 
@@ -110,6 +110,55 @@ async def patience_has_an_end(budget):
     assert [await is_served(budget, 40) for _ in range(8)] == [False] * 8
 
 
+def a_shortage(budget):
+    """Fill the common part, and return a function that makes clients. The light part takes STEP."""
+    budget.now_ms = lambda: asyncio.get_running_loop().time() * 1000
+    budget.add(budget.responses, BUDGET)
+    return lambda: Reservation(budget, str, int, usage=budget.new_usage())
+
+
+async def hold(client, size, seconds):
+    assert client.ask(size)
+    await asyncio.sleep(seconds)
+    client.release()
+
+
+async def slow_clients_stay_in_line_until_they_have_rested(budget):
+    client = a_shortage(budget)()
+    await hold(client, 25, 600)
+    for waited_s in (1, 100, 0):
+        assert not client.ask(25)
+        await asyncio.sleep(waited_s)
+        client.release()
+    await asyncio.sleep(60)
+    for _ in range(20):
+        await hold(client, 25, 0.25)
+    assert not budget.responses.waiting
+
+
+async def new_clients_leave_room_and_the_lightest_goes_first(budget):
+    new = a_shortage(budget)
+    busier, lighter, holder = new(), new(), new()
+    await hold(busier, 25, 0.2)
+    await hold(lighter, 25, 0.1)
+    await hold(holder, 25, 0)
+    crowd = [new() for _ in range(4)]
+    assert [one.ask(size) for one, size in zip(crowd, (51, 25, 25, 25), strict=True)] == [
+        False,
+        True,
+        True,
+        False,
+    ]
+    assert [one.ask(25) for one in (holder, new())] == [True, False]
+    assert not crowd[1].ask(51)
+    assert [one.ask(75) for one in (holder, busier, lighter)] == [True, False, False]
+    holder.release()
+    assert [one.is_waiting for one in (busier, lighter, crowd[1])] == [True, False, True]
+    crowd[1].release()
+    assert not crowd[1].ask(51)
+    assert len(budget.light.waiting) == 3
+
+
 # For each promise: where a rule is, a piece of its source, and a wrong replacement.
 MUTANTS = {
     caches_give_way: [
@@ -142,6 +191,18 @@ MUTANTS = {
         (rules, "patience_ms", "factor * (", "("),
         (rules, "patience_ms", "factor * unseen_bytes", "unseen_bytes"),
         (MemoryBudget, "client", " if is_recent else 0", ""),
+    ],
+    slow_clients_stay_in_line_until_they_have_rested: [
+        (Usage, "_advance", "self._held_bytes * passed_ms", "0"),
+        (Usage, "_advance", " and not self._waits", ""),
+        (Usage, "_advance", "MOST_USE", "10**9"),
+        (Usage, "add", " / 2", ""),
+        (Reservation, "granted", "budget.responses.remove(self._ticket)", "pass"),
+    ],
+    new_clients_leave_room_and_the_lightest_goes_first: [
+        (LightLine, "ticket_for", " // 2", ""),
+        (LightLine, "ticket_for", "rank << _TICKET_BITS | ", ""),
+        (Usage, "add", " and not self._waits", ""),
     ],
     patience_has_an_end: [(rules, "patience_ms", "LONGEST_STALL_MS", "10**9")],
 }

@@ -63,7 +63,10 @@ async def test_a_queue_locks_large_messages_only_once_it_has_their_memory():
     async with a_channel() as (_, member, producer):
         memory, queue, handouts = member.node.memory, await open_queue(member), []
         queue.attach(handouts.extend, lambda _: None).add_credit(10, ALL)
-        async with memory.reserve(Purpose.RESPONSES, ALL):
+        async with (
+            memory.reserve(Purpose.RESPONSES, ALL),
+            memory.reserve(Purpose.LIGHT_RESPONSES, ALL),
+        ):
             await producer.put(b"small")
             await producer.put(bytes(LARGE))
             await until(lambda: memory.responses.waiting)

@@ -87,6 +87,7 @@ export function MembersPage() {
             ["Requests", held("requests"), "number"],
             ["Slow requests", held("slow_requests"), "number"],
             ["Responses", held("responses"), "number"],
+            ["Light responses", held("light_responses"), "number"],
             ["Large responses", held("large_responses"), "number"],
             ["Archiving", held("archiving"), "number"],
             ["Tidying", held("tidying"), "number"],

@@ -108,8 +108,10 @@ class Queue:
         self._offsets = leader.sequencer.fold.offsets
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
-        self._memory = RoundMemory(around.budget.memory, lambda: f"queue {name}", self.wake)
-        self._small_bytes = around.budget.memory.small_bytes
+        memory = around.budget.memory
+        self.usage = memory.new_usage()  # the queue and all its workers count as one client [C722]
+        self._memory = RoundMemory(memory, lambda: f"queue {name}", self.wake, usage=self.usage)
+        self._small_bytes = memory.small_bytes
         self._listening = leader.listeners.join(self)
         self._begin()
 

@@ -392,7 +392,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         frame = _jobs_of(number, handouts, seat.worker.queue.settings)
         seat.sent += len(frame.offsets)
         seat.left_bytes -= frame.size_bytes
-        self._outbox.put(frame, frame.size_bytes)
+        self._outbox.put(frame, frame.size_bytes, seat.worker.queue.usage)
         if seat.left_bytes <= 0:
             self._starve(seat)
 

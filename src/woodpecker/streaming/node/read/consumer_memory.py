@@ -29,7 +29,9 @@ class ConsumerMemory(Reservation):
         self, outbox: Outbox[ConsumeDown], channel: str, on_turn: Callable[[], None],
         on_needed: Callable[[], None],
     ) -> None:  # fmt: skip
-        super().__init__(outbox.memory, lambda: f"a consumer of {channel}", on_turn)
+        super().__init__(
+            outbox.memory, lambda: f"a consumer of {channel}", on_turn, usage=outbox.usage
+        )
         self._outbox, self._on_needed = outbox, on_needed
         self.run_bytes = min(RUN_BYTES, self._budget.responses.step_bytes)
         self.is_parked = False
