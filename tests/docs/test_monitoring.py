@@ -27,6 +27,7 @@ from woodpecker.server.roles.streaming_pages import (
     ISSUER_UP,
     MEMBER,
     PCHANNEL,
+    SHARES,
     TOKEN_CHECKS,
     TURN_COUNTERS,
     TURN_GAUGES,
@@ -48,7 +49,7 @@ def known_metrics() -> set[str]:
         *(f"woodpecker_{name}_bucket" for name in Histogram),
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
-        *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP, BUDGET)),
+        *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP, BUDGET, SHARES)),
         *(f"woodpecker_stream_{name}" for name in (BUDGET_HELD, BUDGET_RECLAIMS, BUDGET_WAITING)),
         *(f"woodpecker_stream_{name}" for name in (*TURN_COUNTERS, *TURN_GAUGES)),
     }

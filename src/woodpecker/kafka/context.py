@@ -22,11 +22,13 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.memory import MemoryBudget
+from woodpecker.streaming.node.quotas import Account
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,8 +56,14 @@ class Brokers(Protocol):
         """Return whether a node that leads a partition or a group is reachable right now."""
 
 
-class ConsumerQuotas(Protocol):
-    """Counts the clients that fetch against the quotas on consumers."""
+class ClientQuotas(Protocol):
+    """Counts clients against the quotas on consumers, and gives each its share of a rate."""
+
+    def wait_ms(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
+        """Return how long batches of these sizes must wait before this is asked again, or 0."""
+
+    def charge_client(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
+        """Note that the client has written such batches, and return how long it should pause."""
 
     def fetched(self, client: Hashable, topic: str) -> Refusal | None:
         """Count the client as a consumer of the topic, or return why a quota forbids that."""
@@ -107,7 +115,7 @@ class RequestContext:
     brokers: Brokers
     authorizer: Authorizer
     access: AccessRecords | None = None
-    quotas: ConsumerQuotas | None = None
+    quotas: ClientQuotas | None = None
     transactions: Transactions | None = None
     queues: Queues | None = None
     administration: Administration | None = None

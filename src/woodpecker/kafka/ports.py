@@ -34,6 +34,7 @@ from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
 from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
+from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.requests.groups import ShareGroupSettings
 
 __all__ = [
@@ -354,6 +355,7 @@ class Partition(Protocol):
     vcid: int
     leader_epoch: int
     rules: BatchRules
+    accounts: Accounts
 
     @property
     def log(self) -> PartitionLog:
@@ -382,11 +384,10 @@ class Partition(Protocol):
         ``produce`` would accept them, but could not drop them when their client gives up.
         """
 
-    def throttle_ms(self) -> int:
-        """Return how long the next batch must wait because of quotas.
+    def is_over_quota(self) -> bool:
+        """Return whether the next batch may have to wait because of the quotas in ``accounts``.
 
-        ``produce`` never refuses a batch because of a rate quota. Producers that are not idempotent
-        would send it again out of order, or not at all, so the caller waits instead.
+        ``produce`` refuses nothing for a rate, because some producers would retry out of order.
         """
 
     def read_rates(self) -> Rates:
@@ -421,10 +422,9 @@ class Partition(Protocol):
         """Count in the metrics what was fetched and has then been sent to a consumer."""
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_more`` whenever there is more to fetch, and when the leader's term ends.
+        """Call ``on_more`` when there is more to fetch, and return a function that stops the calls.
 
-        It is also called when records or the partition are deleted, or its retention changes.
-        Return a function that stops the calls.
+        It is also called after a deletion, a change of retention, and the end of the leader's term.
         """
 
     async def start_offset(self) -> int:

@@ -182,9 +182,9 @@ class Quota(Feature):
         assert time.monotonic() - began > size / self.READ_RATE - 0.15
 
     def _is_slowed_down(self, day):
-        """A second's worth is free and one batch may be of any size, but the next one has to wait."""
+        """A second's worth is free and one batch may be of any size, but a second such one waits."""
         began = time.monotonic()
-        day.produce(NEIGHBOUR, count=1, size=3 * self.RATE)
-        day.produce(NEIGHBOUR, count=1)
+        for _ in range(2):
+            day.produce(NEIGHBOUR, count=1, size=3 * self.RATE)
         # This is a lower bound, which a busy machine cannot break.
         return time.monotonic() - began > 1.9

@@ -37,6 +37,7 @@ class MemoryPartition:
     bells: list[Any] = field(default_factory=list)
     results: dict[Any, int] = field(default_factory=dict)
     is_stalled: bool = False
+    accounts: tuple[Any, ...] = ()
 
     @property
     def log(self):
@@ -73,8 +74,8 @@ class MemoryPartition:
     def read_rates(self):
         return ()
 
-    def throttle_ms(self):
-        return 0
+    def is_over_quota(self):
+        return False
 
     def fetch_newest(self, offset, committed):
         return None

@@ -95,13 +95,14 @@ async def test_a_lone_consumer_of_many_partitions_is_told_that_each_counts():
 
 
 @on_virtual_time
-async def test_broadcasts_are_slowed_down_and_slow_producers_down():
+async def test_broadcasts_are_slowed_down_and_share_the_rate_with_producers():
     async with limited("q*", bytes_s=20_000) as (_, admin):
         channel = await admin.create_channel("q")
         waits = [await seconds_of(admin.broadcast(["q"], bytes(60_000), key=k)) for k in "abcd"]
         assert 7 < sum(waits) < 10
         assert await seconds_of(admin.broadcast(["db"], b"no quota", key="e")) < 1
-        assert await seconds_of(send(channel)) > 1
+        assert await seconds_of(send(channel)) < 0.1
+        assert await seconds_of(send(channel, bytes(20_000))) > 1
 
 
 @on_virtual_time

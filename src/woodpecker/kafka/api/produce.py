@@ -7,6 +7,7 @@ request are durable or refused.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -50,10 +51,12 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.offsets import comes_after
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
+from woodpecker.streaming.node.quotas import Account
 
 # A batch that arrives later than this was sent after its client had seen the refusal.
 EARLY_MS = 5_000
@@ -94,6 +97,7 @@ class ProduceHandler:
         self._rules: object = None
         self._principal: object = None
         self._has_quotas = False
+        self._writer = Writer(object())
 
     def begin_turn(self) -> None:
         """Forget the permissions unless they still hold. Call this after anything was awaited."""
@@ -113,7 +117,7 @@ class ProduceHandler:
             return False
         partitions: list[Any] = [*map(self._current, envelope.names)]
         has_limits = self._has_quotas or self._slowed
-        if None in partitions or (has_limits and _throttle_ms(partitions)):
+        if None in partitions or (has_limits and _is_over_quota(partitions)):
             return False
         batches = call.batches
         try:
@@ -124,8 +128,8 @@ class ProduceHandler:
             return False
         call.partitions = partitions
         call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
-        if has_limits:
-            call.throttle_ms = _throttle_ms(partitions)
+        if has_limits and _is_over_quota(partitions):
+            self._charge_share(call)
         return True
 
     async def start_after_waits(self, call: ProduceCall) -> None:
@@ -136,9 +140,10 @@ class ProduceHandler:
         """
         context, envelope = self._context, call.envelope
         login.admit_request(context, envelope.header.api.name)
-        rules = context.authorizer.rules
+        rules, has_waited = context.authorizer.rules, False
         if self._slowed or (rules is not None and rules.quotas):
-            await _wait_for_quotas(context, await _limited(context, envelope.names))
+            limited = [await _limited(context, *name) for name in envelope.names]
+            has_waited = await self._wait_for_quotas(limited, call.batches)
         txn = None if envelope.transactional_id is None else await _verify(context, call)
         batches = list(zip(envelope.names, call.batches, strict=True))
         prepared = [await self._prepare(call, name, data) for name, data in batches]
@@ -147,7 +152,30 @@ class ProduceHandler:
             one if isinstance(one, BatchOutcome) else self._put(name, one[0], data, one[1], txn)
             for one, (name, data) in zip(prepared, batches, strict=True)
         ]
-        call.throttle_ms = _throttle_ms(call.partitions)
+        if _is_over_quota(call.partitions) or has_waited:
+            self._charge_share(call)
+
+    async def _wait_for_quotas(
+        self, partitions: Sequence[Partition | None], batches: Sequence[bytes]
+    ) -> bool:
+        """Stall the connection until its shares cover the batches [C720], and say if it had to ask.
+
+        Kafka delays the next request instead, which a client can escape by reconnecting.
+        """
+        context = self._context
+        if context.quotas is None or not _is_over_quota(partitions):
+            return False
+        sizes = _sizes_by_account(partitions, batches)
+        while wait_ms := context.quotas.wait_ms(self._writer, sizes):
+            await context.runtime.sleep_ms(min(wait_ms, THROTTLE_STEP_MS))
+            if not _is_over_quota(partitions):
+                break
+        return True
+
+    def _charge_share(self, call: ProduceCall) -> None:
+        if (quotas := self._context.quotas) is not None:
+            sizes = _sizes_by_account(call.partitions, call.batches)
+            call.throttle_ms = min(quotas.charge_client(self._writer, sizes), INT32_MAX)
 
     async def _prepare(
         self, call: ProduceCall, name: tuple[str, int], data: bytes
@@ -325,35 +353,32 @@ def _in_transaction(
     return structs.replace(batch, transactional_id=txn.name, verified=verified)
 
 
-async def _limited(context: RequestContext, names: Sequence[tuple[str, int]]) -> list[Partition]:
-    """Return the partitions of the request that a quota may apply to."""
-    found = []
-    for topic, index in names:
-        if login.refusal(context, Action.WRITE, topic) is None:
-            # The batch gets the same refusal later, and the response reports it then.
-            with suppress(KafkaRefusal):
-                found.append(await context.partitions.open(topic, index))
-    return found
+async def _limited(context: RequestContext, topic: str, index: int) -> Partition | None:
+    """Return a partition of the request, if a quota may apply to its batch."""
+    if login.refusal(context, Action.WRITE, topic) is None:
+        # The batch gets the same refusal later, and the response reports it then.
+        with suppress(KafkaRefusal):
+            return await context.partitions.open(topic, index)
+    return None
 
 
-def _throttle_ms(partitions: Sequence[Partition | None]) -> int:
-    wait_ms = 0
+def _is_over_quota(partitions: Sequence[Partition | None]) -> bool:
+    is_over = False
+    # Each is asked, because that also charges the batches that its log has gathered.
     for partition in partitions:
-        if partition is not None and (own_ms := partition.throttle_ms()) > wait_ms:
-            wait_ms = min(own_ms, INT32_MAX)
-    return wait_ms
+        if partition is not None and partition.is_over_quota():
+            is_over = True
+    return is_over
 
 
-async def _wait_for_quotas(context: RequestContext, partitions: list[Partition]) -> None:
-    """Stall the connection until the quotas have caught up with earlier batches.
-
-    Kafka delays the next request instead, which a client can escape by reconnecting. The wait only
-    gets shorter, so that other connections cannot starve this one.
-    """
-    left_ms = _throttle_ms(partitions)
-    while left_ms > 0:
-        await context.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
-        left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
+def _sizes_by_account(
+    partitions: Sequence[Partition | None], batches: Sequence[bytes]
+) -> Counter[Account]:
+    sizes = Counter[Account]()
+    for partition, data in zip(partitions, batches, strict=True):
+        for account in partition.accounts if partition is not None else ():
+            sizes[account] += len(data)
+    return sizes
 
 
 def _too_large(size_bytes: int, max_bytes: int) -> BadBatch:

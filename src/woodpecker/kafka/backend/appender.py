@@ -59,7 +59,7 @@ class _QuotaRefusals(dict[Accounts, Refusal | None]):
         self._quotas = quotas
 
     def __missing__(self, accounts: Accounts) -> Refusal | None:
-        refusal = self[accounts] = self._quotas.refusal(accounts, rate=False)
+        refusal = self[accounts] = self._quotas.refusal(accounts)
         return refusal
 
 

@@ -79,7 +79,7 @@ class LedPartition:
         self._leader = leader
         self._sequenced = leader.sequenced
         self._quotas = leader.context.quotas
-        self._accounts: Accounts = ()
+        self.accounts: Accounts = ()
         self._view = PartitionView(leader, vcid)
         self._appender = appender
         self._age_due_ms = float("-inf")
@@ -103,7 +103,7 @@ class LedPartition:
             self._leader.refusal is None
             and self._sequenced.has_partition(self.vcid)
             and self.is_configured
-            and self._quotas.knows(self.vcid, self._accounts)
+            and self._quotas.knows(self.vcid, self.accounts)
         )
 
     @property
@@ -123,7 +123,7 @@ class LedPartition:
 
     def find_quotas(self) -> None:
         """Apply the quotas on writing that are set now."""
-        self._accounts = self._sequenced.quota_accounts(self.vcid)
+        self.accounts = self._sequenced.quota_accounts(self.vcid)
 
     @property
     def end(self) -> int:
@@ -133,7 +133,7 @@ class LedPartition:
     def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
         """Append a batch. The outcome is its base offset, once it is durable."""
         size_bytes = len(batch.data)
-        for account in self._accounts:
+        for account in self.accounts:
             account.spare_bytes -= size_bytes
         records = Records(
             count=batch.count, size_bytes=size_bytes, newest_ms=max(batch.newest_ms, -1),
@@ -141,7 +141,7 @@ class LedPartition:
         )  # fmt: skip
         sent = Sent(
             connection, vcid=self.vcid, batch=batch, records=records,
-            ahead_max_ms=self._ahead_max_ms, accounts=self._accounts,
+            ahead_max_ms=self._ahead_max_ms, accounts=self.accounts,
         )  # fmt: skip
         self._appender.put(sent)
         return sent
@@ -156,14 +156,14 @@ class LedPartition:
         """Whether the log is so far behind that no more batches should be produced for now."""
         return self._leader.rate.mode is _REJECT and self._leader.refusal is None
 
-    def throttle_ms(self) -> int:
-        """Return how long the next batch must wait because of quotas."""
-        for account in self._accounts:
+    def is_over_quota(self) -> bool:
+        """Return whether the next batch may have to wait because of quotas."""
+        for account in self.accounts:
             if account.spare_bytes <= 0:
                 # A batch is charged to its quotas only when it is written.
                 self._appender.write_gathered()
-                return self._quotas.throttle_ms(self._accounts)
-        return 0
+                return self._quotas.is_exceeded(self.accounts)
+        return False
 
     def read_rates(self) -> Rates:
         """Return the quotas on reading that apply now."""

@@ -43,6 +43,7 @@ PCHANNEL = {
     "done_bytes": "of an opening: read so far",
     "total_bytes": "of an opening: to be read",
 }
+SHARES = "rate_share_entries"
 DOWN, BLOCKED = "member_down", "dead_letters_blocked"
 TOKEN_CHECKS, ISSUER_UP = "token_checks_total", "issuer_up"
 BUDGET, BUDGET_HELD = "memory_budget_bytes", "memory_held_bytes"
@@ -142,6 +143,7 @@ class StreamCollector(Collector):
         self._pchannels = [] if member is None else pchannels_of(member)
         node, coordinator = member and member.node, member and member.coordinator
         self._blocked = node.dead_letters.blocked() if node else 0
+        self._shares = node.quotas.share_entries if node else 0
         self._memory = _memory_metrics(node.memory) if node else []
         self._turns = _turn_metrics(node.scheduler) if node else []
         term = coordinator and coordinator.leadership
@@ -167,6 +169,8 @@ class StreamCollector(Collector):
             return
         meaning = "rejected messages that cannot be sent to their dead-letter channel"
         yield GaugeMetricFamily(PREFIX + BLOCKED, meaning, value=self._blocked)
+        meaning = "clients and waiting batches among which exceeded rates of writing are divided"
+        yield GaugeMetricFamily(PREFIX + SHARES, meaning, value=self._shares)
         states = GaugeMetricFamily(PREFIX + "assignments", ASSIGNMENTS, labels=("state",))
         for state, count in sorted(Counter(status.state for status in self._pchannels).items()):
             states.add_metric([state], count)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from msgspec import Struct
 
@@ -16,7 +17,6 @@ from woodpecker.streaming.core.access.quotas import (
     NO_DEBT,
     NOTHING,
     SETTLED_MS,
-    YIELD_MS,
     Bucket,
     Named,
     Use,
@@ -27,6 +27,7 @@ from woodpecker.streaming.core.access.quotas import (
     spare_bytes,
     together,
 )
+from woodpecker.streaming.core.access.shares import ADVANCE_MS, Shares, Writer
 from woodpecker.streaming.core.archive.expiry import stored_bytes
 from woodpecker.streaming.core.archive.slowing import slowed
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
@@ -56,7 +57,7 @@ class Account(Struct, eq=False):
     Attributes:
         names: the channels that it applies to.
         slowed_topic: that topic, or "" for a quota.
-        spare_bytes: so many more bytes are certainly within it. ``Quotas.throttle_ms`` renews this.
+        spare_bytes: so many more bytes are certainly within it. ``Quotas.is_exceeded`` renews this.
         delayed_until_ms: when the last wait of a slowed topic's producer ends.
     """
 
@@ -106,6 +107,7 @@ class Quotas:
         # Unless noted otherwise, the keys below are the channel names that a quota applies to.
         self._accounts: dict[str, Account] = {}
         self._buckets: dict[str, Bucket] = {}
+        self._shares: dict[str, Shares] = {}  # only of rates that were exceeded lately
         self._wrote: Counter[str] = Counter()  # bytes written since the last report
         self._waiting: set[str] = set()  # quotas that delayed a writer since the last report
         self._kept: dict[str, Counter[str]] = {}  # stored bytes by pchannel, then by quota
@@ -182,34 +184,56 @@ class Quotas:
         """Drop what is known about a deleted channel."""
         self._known.pop(vcid, None)
 
-    def refusal(self, accounts: Accounts, *, rate: bool = True) -> Refusal | None:
+    def refusal(
+        self, accounts: Accounts, writer: Writer | None = None, size_bytes: int = 0
+    ) -> Refusal | None:
         """Return why one of these quotas forbids a batch now, or None.
 
         Args:
-            rate: False for a batch that has already waited for ``throttle_ms``.
+            writer: None for a batch that has already waited for ``wait_ms``.
         """
         now_ms = self._runtime.monotonic_ms()
         for one in accounts:
             refusal = self._kept_problem(one.names, one.quota, now_ms)
-            if refusal is None and rate:
-                refusal = self._rate_problem(one, now_ms)
+            if refusal is None and writer is not None:
+                refusal = self._share_problem(one, writer, size_bytes, now_ms)
             if refusal is not None:
                 return refusal
         return None
 
-    def throttle_ms(self, accounts: Accounts) -> int:
-        """Return how long to delay a producer that cannot be told to retry later."""
-        now_ms, wait_ms = self._runtime.monotonic_ms(), 0
+    def is_exceeded(self, accounts: Accounts) -> bool:
+        """Return whether ``wait_ms`` may delay some client, and renew the accounts' spare bytes."""
+        now_ms, is_exceeded = self._runtime.monotonic_ms(), False
         for one in accounts:
             names, quota = one.names, one.quota
-            if refusal := self._rate_problem(one, now_ms):
-                wait_ms = max(wait_ms, refusal.after_ms + (0 if one.slowed_topic else YIELD_MS))
-            if self._kept_problem(names, quota, now_ms):
-                # After this wait the batch is either accepted or rejected permanently.
-                wait_ms = max(wait_ms, int(self._full_ms[names] + SETTLED_MS - now_ms) + 2)
+            if self._rate_problem(one, now_ms) or self._settling_ms(one, now_ms):
+                is_exceeded = True
             bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
             one.spare_bytes = spare_bytes(quota, bucket, others, self._kept_here(names), now_ms)
+        return is_exceeded
+
+    def wait_ms(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
+        """Return how long to delay a client that cannot be told to retry later. Then ask again."""
+        now_ms, wait_ms = self._runtime.monotonic_ms(), 0
+        for one, size_bytes in sizes.items():
+            if refusal := self._rate_problem(one, now_ms):
+                wait_ms = max(wait_ms, self._own_wait_ms(one, refusal, writer, size_bytes, now_ms))
+            wait_ms = max(wait_ms, self._settling_ms(one, now_ms))
         return wait_ms
+
+    def charge_client(self, writer: Writer, sizes: Mapping[Account, int]) -> int:
+        """Note whose batches ``charge`` has counted, and return how long that client should pause."""
+        now_ms, pause_ms = self._runtime.monotonic_ms(), 0
+        for one, size_bytes in sizes.items():
+            if debt_ms := self._charge_share(one, writer, size_bytes, now_ms):
+                own_ms = self._shares[one.names].pause_ms(writer, size_bytes)
+                pause_ms = max(pause_ms, min(debt_ms, own_ms))
+        return pause_ms
+
+    @property
+    def share_entries(self) -> int:
+        """The number of clients and waiting batches that the shares of all rates remember."""
+        return sum(shares.entries for shares in self._shares.values())
 
     def _doubt_spares(self) -> None:
         """Make the next batch look at its quotas, because what counts against them has changed."""
@@ -221,12 +245,60 @@ class Quotas:
         bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
         refusal = rate_problem(names, quota, bucket, others, now_ms)
         if refusal is not None and account.slowed_topic:
-            # A native producer sends its whole window again after each refusal, so those must be rare.
-            refusal = slowed(account.slowed_topic, quota.bytes_s, refusal.after_ms + YIELD_MS)
             account.delayed_until_ms = now_ms + refusal.after_ms
         elif refusal is not None:
             self._waiting.add(names)
         return refusal
+
+    def _share_problem(
+        self, account: Account, writer: Writer, size_bytes: int, now_ms: float
+    ) -> Refusal | None:
+        """Return why a batch must wait, if the rate is exceeded and so is its client's share."""
+        refusal = self._rate_problem(account, now_ms)
+        wait_ms = refusal and self._own_wait_ms(account, refusal, writer, size_bytes, now_ms)
+        if refusal is None or not wait_ms:
+            return None
+        if account.slowed_topic:
+            # A native producer sends its whole window again after each refusal, so those must be rare.
+            return slowed(account.slowed_topic, account.quota.bytes_s, wait_ms + ADVANCE_MS)
+        return replace(refusal, after_ms=wait_ms)
+
+    def _own_wait_ms(
+        self, account: Account, exceeded: Refusal, writer: Writer, size_bytes: int, now_ms: float
+    ) -> int:
+        shares = self._shares_of(account.names, self._rate_of(account), now_ms)
+        wait_ms = shares.wait_ms(writer, size_bytes, exceeded.after_ms)
+        # Whoever finds the rate no longer exceeded may write, but a crowd must not all come to look.
+        return min(wait_ms, exceeded.after_ms * shares.debtors)
+
+    def _charge_share(
+        self, account: Account, writer: Writer, size_bytes: int, now_ms: float
+    ) -> int:
+        """Charge a written batch to its client, and return for how long the rate is exceeded."""
+        if not account.quota.bytes_s:
+            return 0
+        names, rate = account.names, self._rate_of(account)
+        bucket = self._buckets.get(names, NO_DEBT)
+        if (debt_ms := bucket.wait_ms(rate, now_ms)) or names in self._shares:
+            self._shares_of(names, rate, now_ms).wrote(
+                writer, size_bytes, bucket.left(rate, now_ms)
+            )
+        return debt_ms
+
+    def _rate_of(self, account: Account) -> int:
+        return share(account.quota.bytes_s, self._others.get(account.names, NOTHING))
+
+    def _shares_of(self, names: str, rate: int, now_ms: float) -> Shares:
+        if (shares := self._shares.get(names)) is None:
+            shares = self._shares[names] = Shares()
+        shares.pay(rate, now_ms)
+        return shares
+
+    def _settling_ms(self, account: Account, now_ms: float) -> int:
+        """Return the time after which a full quota on stored bytes accepts or rejects a batch."""
+        if not self._kept_problem(account.names, account.quota, now_ms):
+            return 0
+        return max(int(self._full_ms[account.names] + SETTLED_MS - now_ms) + 2, 0)
 
     def _kept_problem(self, names: str, quota: Quota, now_ms: float) -> Refusal | None:
         if not quota.bytes_kept:
@@ -238,12 +310,14 @@ class Quotas:
         full_for_ms = now_ms - self._full_ms.setdefault(names, now_ms)
         return kept_problem(names, quota, kept_bytes, full_for_ms)
 
-    def wrote(self, pchannel: str, fold: Fold, vcid: int, size_bytes: int) -> None:
+    def wrote(self, pchannel: str, fold: Fold, vcid: int, size_bytes: int, writer: Writer) -> None:
         """Charge an accepted batch to the quotas of its channel."""
         if accounts := self.accounts_of(fold, vcid):
+            self.charge(pchannel, accounts, size_bytes)
+            now_ms = self._runtime.monotonic_ms()
             for one in accounts:
                 one.spare_bytes -= size_bytes
-            self.charge(pchannel, accounts, size_bytes)
+                self._charge_share(one, writer, size_bytes, now_ms)
 
     def charge(self, pchannel: str, accounts: Accounts, size_bytes: int) -> None:
         """Charge accepted batches whose size was already taken from the accounts' spare bytes."""
@@ -253,17 +327,20 @@ class Quotas:
                 self._kept[pchannel][one.names] += size_bytes
             self._charge_rate(one.names, one.quota, size_bytes, now_ms)
 
-    def admit_ephemeral(self, fold: Fold, vcid: int, size_bytes: int) -> Refusal | None:
+    def admit_ephemeral(
+        self, fold: Fold, vcid: int, size_bytes: int, writer: Writer
+    ) -> Refusal | None:
         """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
         # What is never written adds nothing to the archive's debt.
         accounts = [one for one in self.accounts_of(fold, vcid) if not one.slowed_topic]
         now_ms = self._runtime.monotonic_ms()
         for one in accounts:
-            if refusal := self._rate_problem(one, now_ms):
+            if refusal := self._share_problem(one, writer, size_bytes, now_ms):
                 return refusal
         for one in accounts:
             one.spare_bytes -= size_bytes
             self._charge_rate(one.names, one.quota, size_bytes, now_ms)
+            self._charge_share(one, writer, size_bytes, now_ms)
         return None
 
     def _charge_rate(self, names: str, quota: Quota, size_bytes: int, now_ms: float) -> None:
@@ -404,7 +481,7 @@ class Quotas:
         return self._use
 
     def _tend(self, rules: Rules, now_ms: float) -> None:
-        """Drop the buckets of removed quotas, and note which storage quotas are full by now."""
+        """Drop unneeded buckets and shares, and note which storage quotas are full by now."""
         quotas = rules.quotas
         slowing = {one.names for _, accounts in self.slowed.values() for one in accounts.values()}
         self._buckets = {
@@ -412,6 +489,11 @@ class Quotas:
             for names, one in self._buckets.items()
             if names in quotas or names in slowing
         }
+        for names, shares in list(self._shares.items()):
+            shares.pay(shares.rate, now_ms)
+            is_idle = self._buckets.get(names, NO_DEBT).left(shares.rate, now_ms) < shares.rate / 2
+            if names not in self._buckets or (is_idle and not shares.has_claims):
+                del self._shares[names]
         full_elsewhere = [
             names
             for names, use in self._others.items()

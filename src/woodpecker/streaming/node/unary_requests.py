@@ -11,6 +11,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA
+from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
@@ -41,6 +42,7 @@ from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 
+_BROADCASTS = Writer("broadcasts")  # together they get the share of one client
 _LEVELS = {"vc-policy": (ARCHIVE, "a policy"), "vc-mirror": (MIRRORS, "a mirror")}
 
 
@@ -135,7 +137,7 @@ async def append_control(
     if size > most:
         raise InvalidRequest(f"a payload of {size} bytes; the limit is {most}")
     if request.kind == CHECK_QUOTA:
-        if refusal := leader.pressure_on(request.vcid).refusal:
+        if refusal := leader.pressure_on(request.vcid, _BROADCASTS, 0).refusal:
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
     if request.kind in _LEVELS:
@@ -171,7 +173,9 @@ async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> Batc
     meta = leader.write_record(write.body, vcid=write.vcid, payload=payload)
     leader.timers.decided()
     if isinstance(write.body, Broadcast):
-        leader.context.quotas.wrote(leader.name, leader.sequencer.fold, write.vcid, len(payload))
+        leader.context.quotas.wrote(
+            leader.name, leader.sequencer.fold, write.vcid, len(payload), _BROADCASTS
+        )
     try:
         await leader.written(meta)
     except WoodpeckerError as error:

@@ -4,6 +4,7 @@ Each member judges by itself. Once a second it tells the coordinator what it mak
 (``Use``). So a limit may be passed by what they do in about two seconds, and no more.
 
 A rate is divided: members that want more than they get have equal parts of what the others leave.
+``shares.py`` divides a member's part among its clients.
 """
 
 from __future__ import annotations
@@ -21,9 +22,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
 CHECK_QUOTA = "check-quota"  # the kind of ``AppendControl`` that asks whether writing is allowed
 SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
-# Kafka producers wait this much longer than needed. Native producers, which are refused and ask
-# again over the network, would otherwise always find the quota used up.
-YIELD_MS = 250
 # Reading is divided into turns of this length, because what delays the other channels of a member
 # is the size of a single response.
 TURN_MS = 10

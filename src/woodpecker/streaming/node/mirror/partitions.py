@@ -21,6 +21,7 @@ from woodpecker.runtime.waves import together
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
 from woodpecker.streaming.core.features import REVERTS
@@ -154,7 +155,7 @@ class PartitionRequests:
         for number, (offset, body, payload) in enumerate(records, 1):
             await self._wait_until_admitted(vcid, offset, len(payload))
             leader.write_record(body, vcid=vcid, payload=payload)
-            leader.context.quotas.wrote(leader.name, fold, vcid, len(payload))
+            leader.context.quotas.wrote(leader.name, fold, vcid, len(payload), _writer_of(vcid))
             self._has_written = True
             if number == needed:
                 self._store_health(copied)
@@ -230,7 +231,10 @@ class PartitionRequests:
                         await leader.wait_for_room(size_bytes + self._spared_bytes)
 
     def _pressure(self, vcid: int, size_bytes: int) -> Refusal | None:
-        leader, pressure = self._leader, self._leader.pressure_on(vcid)
+        leader, pressure = (
+            self._leader,
+            self._leader.pressure_on(vcid, _writer_of(vcid), size_bytes),
+        )
         has_room = leader.has_room(size_bytes + self._spared_bytes, leader.sequencer.read_clock())
         if pressure.refusal is not None or (has_room and not pressure.is_rejecting):
             return pressure.refusal
@@ -273,3 +277,8 @@ class PartitionRequests:
         if refusal is not None:
             raise Refused(refusal)
         return Done()
+
+
+def _writer_of(vcid: int) -> Writer:
+    """Return who writes a copy. All copies together get the share of one client under a quota."""
+    return Writer("mirrors", vcid)

@@ -16,6 +16,7 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
 from woodpecker.streaming.core.read.filters import Common
@@ -70,6 +71,7 @@ class _Session:
 
     producer: str
     epoch: int
+    writer: Writer
 
 
 class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
@@ -94,6 +96,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._is_closing = False
         self._is_queued = False
         self._standing_in: asyncio.TimerHandle | None = None
+        self._quotas = leader.context.quotas
+        self._client = object()  # stands for this stream in the shares of a rate, which outlive it
         self._work = WorkBudget(self._scheduler)
         self._awaiting_proof: list[Answer] = []  # refusals that wait for a proof of ownership
         self._proving: asyncio.Task[None] | None = None
@@ -321,11 +325,11 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             malformed = malformed or missing_key(batch, leader.settings)
         asked, pressure = (
             _asked(batch, session, count, size, prepared.type),
-            leader.pressure_on(vcid),
+            leader.pressure_on(vcid, session.writer, size),
         )
         judged = judge(fold, asked, tick=tick, pressure=pressure, settings=leader.settings)
         if type(judged) is Admit and malformed is None:
-            self._write(batch, judged, prepared, now)
+            self._write(batch, judged, prepared, now, session)
         elif isinstance(judged, Repeat):
             # A duplicate gets its first result even if it is malformed now [C4].
             leader.counts.repeat()
@@ -356,7 +360,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         return leader.refusal
 
     def _write(
-        self, batch: frames.Batch, admit: Admit, prepared: Prepared, now: ClockReading
+        self, batch: frames.Batch, admit: Admit, prepared: Prepared, now: ClockReading, by: _Session
     ) -> None:
         leader, data = self._leader, admit.data
         sequencer, size = leader.sequencer, data.size_bytes
@@ -368,7 +372,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         answer = self._reply(batch.session, batch.sequence, prepared.cost_bytes, say)
         try:
             meta = sequencer.write(admit, prepared, now, answer)
-            leader.context.quotas.wrote(leader.name, sequencer.fold, batch.vcid, size)
+            self._quotas.wrote(leader.name, sequencer.fold, batch.vcid, size, by.writer)
         except WoodpeckerError as error:
             refusal = _refusal_of(error, leader)
             sequencer.after_all(lambda _: answer(refusal))
@@ -387,7 +391,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             refuse = Refuse(refusal=refusal, rests_on=sequencer.fold.next_seq)
             self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
             return
-        if refusal := leader.context.quotas.admit_ephemeral(sequencer.fold, batch.vcid, size):
+        writer = self._sessions[batch.session].writer
+        if refusal := self._quotas.admit_ephemeral(sequencer.fold, batch.vcid, size, writer):
             leader.counts.refused(refusal)
             self._refuse(batch.session, batch.sequence, refusal, cost)
             return
@@ -482,7 +487,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._attached(frame.session, fresh, tick)
 
     def _attached(self, session: int, found: AttachedAs, grant_tick: int = -1) -> None:
-        self._sessions[session] = _Session(producer=found.producer, epoch=found.epoch)
+        writer = Writer(self._client, session)
+        self._sessions[session] = _Session(
+            producer=found.producer, epoch=found.epoch, writer=writer
+        )
         said = frames.Attached(
             session=session,
             producer=strip_user_prefix(self._channel_authorizer.principal, found.producer),
