@@ -138,6 +138,7 @@ class Acceptor:
 
     def _accept(self, listener: socket.socket) -> None:
         """Empty the system's backlog, in which nobody could skip the clients that have left."""
+        problem = ""
         for _ in range(ACCEPTS_AT_ONCE):
             if len(self.arrivals) >= BACKLOG:
                 self._try_later(listener)
