@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator
-from dataclasses import field
+from dataclasses import field, replace
 from itertools import islice
 
 from woodpecker.client.collect import collect_log
@@ -19,6 +19,7 @@ from woodpecker.codec import keys, records
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
+from woodpecker.core.store_errors import is_disk_full, kind_of
 from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import Lease
@@ -37,6 +38,8 @@ LEASE_TTL_MS = 30_000
 JOBS = 2  # logs worked on at the same time
 DECODED_AT_ONCE = 32  # manifests, in one turn of the loop
 RETRY_LIMIT_MS = 600_000.0
+# Nothing is freed without this work, so it must resume soon after somebody has made room.
+FULL_DISK_RETRY_LIMIT_MS = 2_000.0
 
 _log = logging.getLogger("woodpecker.background")
 
@@ -149,9 +152,11 @@ class BackgroundWorker:
         while True:
             await self._wait()
             self._wake.clear()
-            dirty, self._env.hub.dirty = self._env.hub.dirty, set()
+            hub = self._env.hub
+            dirty, unswept, hub.dirty, hub.unswept = hub.dirty, hub.unswept, set(), set()
             for name in sorted(dirty):
-                self._pending[name] = self._pending.get(name, _Job())
+                job = self._pending.get(name, _Job())
+                self._pending[name] = replace(job, sweep=job.sweep or name in unswept, settle_ms=0)
             if self._env.runtime.monotonic_ms() >= self._next_tick_ms:
                 await self._try_tick()
             self._start_jobs()
@@ -205,18 +210,17 @@ class BackgroundWorker:
     def _failed(self, name: str, job: _Job, error: WoodpeckerError) -> None:
         known = self._trouble.get(name)
         attempts = known.attempts + 1 if known else 1
-        pause = delay_ms(
-            attempts, self._env.runtime.random(), first_ms=1_000.0, limit_ms=RETRY_LIMIT_MS
-        )
+        limit_ms = FULL_DISK_RETRY_LIMIT_MS if is_disk_full(error) else RETRY_LIMIT_MS
+        pause = delay_ms(attempts, self._env.runtime.random(), first_ms=1_000.0, limit_ms=limit_ms)
         self._env.observer.count(Counter.BACKGROUND_ERRORS, job="log")
         if isinstance(error, Corrupt):
             self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
-        if known is None or known.text != str(error):
+        if known is None or known.text != kind_of(error):
             _log.warning("background work on log %s failed and will be retried: %s", name, error)
             self._env.observer.event(Event.BACKGROUND_FAILED, job="log", log=name, error=str(error))
         now_ms = self._env.runtime.monotonic_ms()
         self._trouble[name] = _RetryState(
-            attempts=attempts, not_before_ms=now_ms + pause, text=str(error)
+            attempts=attempts, not_before_ms=now_ms + pause, text=kind_of(error)
         )
         self._pending.setdefault(name, job)
 

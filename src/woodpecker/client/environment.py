@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import field
 
+from woodpecker.client.disks import Disks, LocalDisks
 from woodpecker.client.heartbeats import CallListener
 from woodpecker.client.option_notes import PendingNotes
 from woodpecker.client.staleness import StalenessGuard
@@ -27,6 +28,7 @@ class Hub:
     def __init__(self) -> None:
         self._events: dict[str, asyncio.Event] = {}
         self.dirty: set[str] = set()  # names of logs with something to seal, trim or collect
+        self.unswept: set[str] = set()  # those among them that are also searched for leftovers
         self.has_work = asyncio.Event()
         self.readers: dict[str, int] = {}  # the number of open readers, by log id
 
@@ -65,6 +67,7 @@ class Environment(Stores):
     is_known_whole: bool = False
     hub: Hub = field(default_factory=Hub)
     written: WrittenIndexes = field(default_factory=WrittenIndexes)
+    disks: Disks = field(init=False)
     levels: Levels = field(init=False)
     senders: Senders = field(init=False)
     standby_calls: CallListener = field(init=False)
@@ -72,6 +75,7 @@ class Environment(Stores):
     staleness: StalenessGuard = field(init=False)
 
     def __post_init__(self) -> None:
+        self.disks = LocalDisks(self.places)
         self.levels = Levels(self.observer)
         self.pending_notes = PendingNotes(self, self.observer, self.levels)
         self.staleness = self.catalog.guard = StalenessGuard(self, self.pending_notes)

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
-from functools import partial
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
+from woodpecker.core.disk_space import Copy, may_copy
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import (
     AlreadyExists,
@@ -24,9 +24,7 @@ from woodpecker.errors import (
     Unavailable,
     Unconfirmed,
 )
-from woodpecker.host.headroom import free_and_headroom
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore, WideStream
 
@@ -219,26 +217,19 @@ async def storages_with_class(objects: LogObjects) -> set[int]:
 
 
 async def check_headroom(
-    objects: LogObjects, storage: int, size_bytes: int, *, frees_space: bool = True
+    objects: LogObjects, storage: int, size_bytes: int, kind: Copy = Copy.BULK
 ) -> None:
-    """Raise NotWritten if a copy of a log's data would take too much of a local disk's headroom.
-
-    Copies may use half of it, because the log is freed behind them. A small one may go further, so
-    that a few live messages never keep a large segment from being freed.
+    """Raise NotWritten if a copy of a log's data would leave too little of a local disk [C703].
 
     Args:
         storage: a result of ``objects.current_storage``.
-        frees_space: if false, the copy stays well clear of the headroom, where producers stop.
     """
-    store = objects._env.places.objects(objects._storages[storage])  # noqa: SLF001  its own module
-    if (path := store.local_path("copy")) is None:
-        return
-    # If the disk cannot be measured, the write itself reports what is wrong.
-    with suppress(OSError):
-        free, headroom = await run_limited(store.url, partial(free_and_headroom, path))
-        spare_bytes = min(headroom // 2, 8 * size_bytes) if frees_space else headroom + size_bytes
-        if headroom and free - size_bytes < spare_bytes:
-            raise NotWritten(f"no room for {size_bytes} bytes in {path.parent}: free space there")
+    disks, url = objects._env.disks, objects._storages[storage]  # noqa: SLF001  its own module
+    disk = await disks.measure(url)
+    if disk is not None and not may_copy(disk, size_bytes, kind):
+        raise NotWritten(
+            f"no room for {size_bytes} bytes in {disks.name_of(url)}: free space there"
+        )
 
 
 async def pages_of(objects: LogObjects, prefix: str) -> AsyncIterator[list[LogObject]]:

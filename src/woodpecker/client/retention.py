@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -328,7 +329,9 @@ async def _withdraw(env: Environment, manifest: Manifest) -> None:
     command = TrimLog(
         log_id=manifest.log_id, before=0, visible=manifest.next_seq, token=manifest.trim_token
     )
-    await env.catalog.change(manifest.name, command)
+    # A conflict means that its owner was alive, and has finished or begun another.
+    with suppress(Conflict):
+        await env.catalog.change(manifest.name, command)
 
 
 async def _held(

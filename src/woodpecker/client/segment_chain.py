@@ -75,6 +75,7 @@ class SegmentChain:
     Attributes:
         options: the log's options as last read. They apply from the next segment on.
         dollars: the log's cost budget under these options, or None if it has none.
+        seen: the newest manifest that is known, for estimates. Nothing is decided by it.
         may_linger: whether these options can delay a block.
         current: the writer of the open segment, or None. A segment is only opened once an entry is
             waiting.
@@ -96,7 +97,7 @@ class SegmentChain:
         self.on_roll: Callable[[], None] | None = None
 
     def _learn(self, manifest: Manifest) -> None:
-        self._manifest = manifest
+        self._manifest = self.seen = manifest
         self.options: Options = manifest.options
         self.dollars = budget(manifest.options)
         self._young_bytes, self._young_blocks, self._young_ms = young_below(manifest.options)

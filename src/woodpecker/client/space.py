@@ -8,6 +8,7 @@ from woodpecker.client import retention
 from woodpecker.client.kept import on_kept
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.space import SHORT_LIVED, Layout, layout_of
 from woodpecker.errors import Fenced, NotFound
@@ -27,6 +28,27 @@ class LogSpace:
     def ends_at_loss(self) -> bool:
         """For a writer that has written nothing yet, whether its first seqs were used and lost."""
         return self._committer.chain.ends_at_loss
+
+    @property
+    def storage(self) -> str:
+        """The URL of the storage to which the log is written, as last read."""
+        manifest = self._committer.chain.seen
+        return manifest.storages[manifest.storage]
+
+    @property
+    def kind(self) -> Kind:
+        """The kind of the open segment, or of the next one."""
+        return self._committer.chain.kind
+
+    def known_layout(self) -> Layout:
+        """Estimate the layout from the manifest that was last read, without asking the store."""
+        committer, chain = self._committer, self._committer.chain
+        return layout_of(chain.seen, visible=committer.visible, open_bytes=chain.open_bytes)
+
+    def request_sweep(self) -> None:
+        """Have this process's background worker delete what crashes have left of the log."""
+        self._env.hub.unswept.add(self._name)
+        self._env.hub.work(self._name)
 
     async def layout(self) -> Layout:
         """Read how the log is stored. This also proves that the writer still owns it [L34].
@@ -89,4 +111,9 @@ class LogSpace:
             await self._env.catalog.change(self._name, command)
 
     async def _read(self) -> Manifest:
-        return await self._env.catalog.read(self._name, log_id=self._owner.log_id)
+        chain, before = self._committer.chain, self._committer.chain.seen
+        manifest = await self._env.catalog.read(self._name, log_id=self._owner.log_id)
+        # After a roll that finished meanwhile, the writer may know a newer one.
+        if chain.seen is before:
+            chain.seen = manifest
+        return manifest

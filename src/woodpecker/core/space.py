@@ -47,6 +47,11 @@ class Layout:
     tail: int
     open_bytes: int = 0
 
+    @property
+    def unsealed_bytes(self) -> int:
+        """The size of the closed extents that are not safe yet."""
+        return sum(one.size_bytes for one in self.closed if one.end_seq > self.safe)
+
 
 def safe_end(manifest: Manifest, visible: int) -> int:
     """Return the seq below which all entries are safe, given what the owner has acknowledged."""

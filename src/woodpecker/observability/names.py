@@ -325,11 +325,17 @@ class Gauge(Name):
         ("pchannel",),
         "slices that wait for compaction",
     )
+    STREAM_DISK_BYTES = (
+        "stream_disk_bytes",
+        "bytes",
+        ("pchannel", "state"),
+        "space of a log in a directory: retained, copying, deleting, or reserved for freeing",
+    )
     STREAM_SLOWED_CHANNELS = (
         "stream_slowed_channels",
         "channels",
         ("pchannel",),
-        "channels whose producers are slowed because archiving cannot keep up",
+        "channels whose producers are slowed because archiving cannot keep up or a disk is short",
     )
     STREAM_ARCHIVE_ROUNDS = (
         "stream_archive_rounds",

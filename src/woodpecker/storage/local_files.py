@@ -64,11 +64,6 @@ def facts_of(stat: os.stat_result) -> FileFacts:
     )
 
 
-def is_disk_full(error: BaseException) -> bool:
-    """Whether a local store has raised this error because its disk has no room."""
-    return isinstance(error.__cause__, OSError) and error.__cause__.errno in _DISK_FULL
-
-
 def translate(error: OSError, what: str) -> WoodpeckerError:
     """The error to raise for ``error``; only for work that certainly changed nothing."""
     if isinstance(error, NoFullSync):

@@ -314,6 +314,19 @@ class ConsumerRefused:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DiskStatus:
+    """The disk of a pchannel that is stored in a directory, and what the pchannel takes of it."""
+
+    directory: str = ""
+    total_bytes: int = 0
+    free_bytes: int = 0
+    retained_bytes: int = 0
+    copying_bytes: int = 0  # messages that await copying into the archive
+    deleting_bytes: int = 0
+    limit_bytes: int = 0  # the sum of its partitions' size limits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelStatus:
     """What a node does with one pchannel. ``state``: core/cluster/owner.py's names."""
 
@@ -340,6 +353,8 @@ class PchannelStatus:
     slowed_channels: Sequence[str] = ()  # the first few whose producers wait for archiving
     slowed_count: int = 0  # the number of all of them
     slowed_bytes_s: int = 0  # the rate that each of them gets
+    slowed_by_disk: bool = False  # they wait for free space instead
+    disk: DiskStatus | None = None  # None in a bucket, and from older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

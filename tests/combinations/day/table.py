@@ -19,8 +19,8 @@ If two values cannot be combined, add the pair to ``IMPOSSIBLE`` instead of skip
 case finds a bug, write a small separate test for it, because the cases change whenever the table
 does.
 
-OAuth and slowed producers are not in the table. They have cases of their own in the release suite
-(``test_oauth.py``, ``test_slowed.py``).
+OAuth, slowed producers and a short disk are not in the table. They have cases of their own in the
+release suite (``test_oauth.py``, ``test_slowed.py``, ``test_short_disk.py``).
 """
 
 from __future__ import annotations

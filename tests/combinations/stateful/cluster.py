@@ -14,6 +14,7 @@ from unittest.mock import patch
 import msgspec
 
 from woodpecker.app import backup
+from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.rpc.credentials import Access
@@ -78,6 +79,33 @@ def fill(scheduler):
         scheduler.__class__ = Full
 
 
+class _ShortDisk:
+    """Its free space never changes, and makes a step of a few messages."""
+
+    def name_of(self, storage):
+        return "/disk"
+
+    async def measure(self, storage):
+        # ``known_faults.py`` uses releases that do not have this module.
+        from woodpecker.core.disk_space import DiskSpace
+
+        return DiskSpace(total_bytes=1_000_000, free_bytes=140_000, headroom_bytes=100_000)
+
+    async def set_aside(self, storage, size_bytes):
+        pass
+
+
+def _give_short_disk(machine):
+    places = machine.places()
+
+    async def open_on_disk():
+        env = await places.open()
+        env.disks = _ShortDisk()
+        return env
+
+    machine.client = lambda background: Client(open_on_disk, places.close, background=background)
+
+
 class Cluster:
     """One store and its members. A restore makes a new cluster."""
 
@@ -98,6 +126,7 @@ class Cluster:
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
         self._numbers = itertools.count()
         self._members, self._is_full = {}, setup.is_full
+        self._has_short_disk = setup.short_disk
         self.snapshot = None
         self._journals = Fleet(self.town, random.Random(0), lambda: (Weather(), Weather()))
         if setup.mode:
@@ -139,6 +168,8 @@ class Cluster:
         for name in self.town.addresses:
             if name not in self._members or self._members[name].has_ended:
                 machine = self._members[name] = self._new_machine(name)
+                if self._has_short_disk:
+                    _give_short_disk(machine)
                 machine.task = machine.process.start(serve(self.town, machine, name), "main")
 
     async def _until_led(self):

@@ -99,6 +99,8 @@ def draw(seed, *, new_features=True, sinks=True):
         fixed["budget_bytes"] = 4_000
     if new_features and 3 <= seed % 13 < 6:
         fixed["is_full"] = True
+    if new_features and seed % 13 == 12:
+        fixed |= {"short_disk": True, "eager_archive": True}
     return [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
 
 

@@ -15,6 +15,7 @@ from tests.spares_kit import PATHS, count_paths
 from woodpecker.streaming import Channel
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.node import quotas
+from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.joining import Join
 
 
@@ -238,6 +239,18 @@ def test_a_channel_keeps_its_state_with_hardly_any_memory_or_time(lack):
         "Restore(); Send(); Take(); Take(name='queue'); Poll(); Read()"
     )
     assert run(parse(steps)) is None
+
+
+@pytest.mark.deep
+def test_a_channel_keeps_its_state_while_a_short_disk_hurries_its_freeing(monkeypatch):
+    hurry, hurried = Archiver.hurry, []
+    monkeypatch.setattr(Archiver, "hurry", lambda archiver: hurried.append(hurry(archiver)))
+    load = "Send(count=6); Produce(); KafkaTransaction(); Transaction(); Take(); Poll()"
+    changes = ("AddPartition()", "DeleteRecords()", "Split()", "Restore()")
+    steps = "".join(f"{load}; {change}; " for change in changes)
+    start = "Setup(members=2, eager_archive=True, archive_delay_s=22, short_disk=True)"
+    assert run(parse(f"{start}; {steps}Take(name='queue'); Read()")) is None
+    assert hurried
 
 
 def test_printed_steps_can_be_replayed():

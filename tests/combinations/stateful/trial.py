@@ -49,6 +49,8 @@ class Setup(Step):
     budget_bytes: int = 0
     # Every member is so busy that all work of its clients waits for a turn.
     is_full: bool = False
+    # Whether the store seems to be on a disk that is nearly full. This needs ``eager_archive``.
+    short_disk: bool = False
 
     async def run(self, trial):
         trial.setup = self

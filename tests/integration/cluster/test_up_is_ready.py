@@ -73,5 +73,7 @@ async def test_a_full_disk_ends_the_start(service, small_disk):
     service.argv[service.argv.index("--store") + 1] = str(small_disk / "store")
     await service.start()
     assert await service.end(signal.SIGTERM) == 0
+    # With this file, the server would make room for itself.
+    (small_disk / "store/freeing-reserve").unlink(missing_ok=True)
     (small_disk / "filler").write_bytes(bytes(shutil.disk_usage(small_disk).free))
     assert "No space left on device" in last_words(service, 13)

@@ -12,6 +12,8 @@ import pytest
 from tests.integration.stores.test_full_disk import fill
 
 import woodpecker as wp
+from woodpecker.core import disk_space
+from woodpecker.segments.file import append
 from woodpecker.storage.local_files import TEMP_PREFIX
 from woodpecker.streaming import standalone
 from woodpecker.streaming.node.archive import store as archive_store
@@ -86,7 +88,7 @@ async def test_subscribers_continue_when_another_program_has_filled_the_disk(sma
 
 @pytest.mark.parametrize("remedy", ["trim", "delete"])
 async def test_a_disk_that_producers_filled_is_served_and_can_be_freed(
-    small_disk, caplog, monkeypatch, remedy
+    small_disk, monkeypatch, remedy
 ):
     async with a_service(small_disk) as (service, client):
         await create_channels(client)
@@ -94,8 +96,6 @@ async def test_a_disk_that_producers_filled_is_served_and_can_be_freed(
         await finish_one_by_one(client, JOBS[:3])
     monkeypatch.setattr(standalone, "SETTINGS", replace(standalone.SETTINGS, **QUICK))
     async with a_service(small_disk) as (_, client):
-        while "copying failed" not in caplog.text:
-            await asyncio.sleep(0.1)
         await finish_one_by_one(client, JOBS[3:6])
         if remedy == "trim":
             await (await client.open_channel("large")).trim("latest")
@@ -149,7 +149,9 @@ async def test_a_join_that_runs_out_of_space_leaves_nothing_and_is_repeated(
         outcomes.put_nowait("joined")
 
     small = {"archive_block_bytes": 50_000, "archive_built_bytes": 100_000}
-    # Freeing would make room.
+    # Freeing would make room, so it goes by the clock here, and waits.
+    monkeypatch.setattr(disk_space, "room_on", lambda *_, **__: disk_space.ample_room(1 << 20))
+    monkeypatch.setattr(append, "room_on", lambda _: disk_space.ample_room())
     slow = {"archive_interval_ms": 50, "free_interval_ms": 600_000}
     settings = replace(standalone.SETTINGS, **QUICK | small | slow)
     monkeypatch.setattr(standalone, "SETTINGS", settings)

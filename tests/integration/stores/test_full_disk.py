@@ -76,6 +76,8 @@ async def test_writers_and_services_that_run_go_on_by_themselves(small_disk):
                 await writer.append(b"second")
                 break
             await asyncio.sleep(0.1)
+        # Producers of a service need more than that, because they leave the headroom free.
+        (small_disk / "of-others").unlink()
         await producer.send(b"second")
         log = await store.open_log("orders")
         assert [entry.payload async for entry in log.read()] == [b"first", b"second"]

@@ -23,6 +23,7 @@ from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.records import digest_of
 from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
+from woodpecker.core.store_errors import is_disk_full
 from woodpecker.errors import (
     AlreadyExists,
     Corrupt,
@@ -40,7 +41,6 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_pool
 from woodpecker.storage.base import Buffer, ObjectStore
 from woodpecker.storage.creating import ensure_object
-from woodpecker.storage.local_files import is_disk_full
 
 CHUNKS_AT_ONCE, CHUNKS_AHEAD_BYTES = 16, 64 << 20
 CHANGE_TRIES = 24

@@ -9,13 +9,14 @@ from woodpecker.app.store.marker import METADATA_KEY
 from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
+from woodpecker.host.headroom import SET_ASIDE_FILE
 from woodpecker.host.system import refuse_on_windows
 from woodpecker.storage.local_mount import exists
 from woodpecker.storage.local_records import RECORD_SUFFIX
 
 SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
 RESERVE_FILE = "metadata-reserve"
-_OWN_ENTRIES = {RESERVE_FILE, OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
+_OWN_ENTRIES = {RESERVE_FILE, SET_ASIDE_FILE, OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
 _OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
 _MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # A store has at least one of these.
 # A fresh file system has the first, and the Finder of macOS leaves the second.

@@ -294,7 +294,6 @@ def _facts(
     needs = findings_of(seen, may_see_rules=True)
     journals = {record.node: record for record in cluster.journals}
     sick = {node.node: node.sick for node in state.nodes if node.sick} if state else {}
-    statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
     members = [
         {
@@ -323,8 +322,7 @@ def _facts(
         # Old metadata may show a mode that the cluster has left since.
         **({"modes": [], "by_mode": [], "promise": STOPPED} if survey.stop_reason else {}),
         "metadata": client.environment.catalog.store.url,
-        "archive_bytes": sum(one.archive_bytes for one in statuses),
-        "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
+        **_of_space(state),
         "cost_per_month": None if bill is None else round(bill.total, 2),
         "max_cost_per_month": None if bill is None else bill.limit or None,
         "last_rebalance": asdict(state.last_rebalance) if state and state.last_rebalance else None,
@@ -333,6 +331,18 @@ def _facts(
         ],
         "last_backup_at_ms": backup_ms,
         "holds": [asdict(hold) for hold in survey.holds],
+    }
+
+
+def _of_space(state: ClusterState | None) -> dict[str, Any]:
+    from woodpecker.streaming.core.cluster.disks import disks_of
+
+    pchannels = state.pchannels if state else ()
+    statuses = [one.status for one in pchannels if one.status]
+    return {
+        "archive_bytes": sum(one.archive_bytes for one in statuses),
+        "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
+        "disks": [asdict(disk) for disk in disks_of(pchannels)],
     }
 
 
@@ -376,7 +386,8 @@ def _lines(found: dict[str, Any]) -> list[str]:
         lines.append(
             f"Not yet copied from the journals to the store: {bytes_text(found['unsealed_bytes'])}."
         )
-    if found["archive_bytes"]:
+    lines += map(_disk_line, found["disks"])
+    if found["archive_bytes"] and not found["disks"]:
         lines.append(
             f"The archive holds {bytes_text(found['archive_bytes'])}, and "
             f"{bytes_text(found['archive_backlog_bytes'])} are still to be copied."
@@ -411,6 +422,15 @@ def members_text(members: Sequence[dict[str, Any]]) -> str:
 def need_lines(needs: Sequence[dict[str, str]]) -> list[str]:
     """Return a paragraph with each finding and its command."""
     return ["", *(f"{need['text']}  {need['command']}" for need in needs)] if needs else []
+
+
+def _disk_line(disk: dict[str, Any]) -> str:
+    sizes = {name: bytes_text(value) for name, value in disk.items() if name.endswith("_bytes")}
+    return (
+        f"In {disk['directory']}, {sizes['retained_bytes']} are retained, {sizes['copying_bytes']} "
+        f"await copying, and {sizes['deleting_bytes']} await deletion. Its disk has "
+        f"{sizes['free_bytes']} of {sizes['total_bytes']} free."
+    )
 
 
 def _part_line(part: dict[str, Any]) -> str:

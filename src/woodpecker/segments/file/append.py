@@ -10,10 +10,12 @@ from __future__ import annotations
 import errno
 import os
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from mmap import mmap
 
 from woodpecker.codec.block import PackedBlock
+from woodpecker.core.disk_space import DiskSpace, room_on
 from woodpecker.core.file_rules import (
     HINT_EVERY_BLOCKS,
     HINT_EVERY_BYTES,
@@ -25,7 +27,7 @@ from woodpecker.core.file_rules import (
     padded,
 )
 from woodpecker.host.direct_file import DataFile
-from woodpecker.host.headroom import free_and_headroom
+from woodpecker.host.headroom import measure_disk
 from woodpecker.host.locks import try_lock, unlock
 from woodpecker.runtime.threads import Threads
 from woodpecker.segments.file.aligned import Buffers
@@ -43,8 +45,16 @@ ZERO_FOR_BYTES = 32 << 10
 _ZEROS = memoryview(mmap(-1, MOST_ZEROS_BYTES))
 
 
+def ignore_size(_: int) -> None:
+    """Stand in for ``Preallocation.on_short`` while no writer uses the file."""
+
+
 class Preallocation:
-    """Allocates disk space ahead of the blocks, in steps that grow with the file."""
+    """Allocates disk space ahead of the blocks, in steps that grow with the file.
+
+    Attributes:
+        on_short: is called, in any thread, with the size of a segment on a short disk [C701].
+    """
 
     def __init__(self, file: DataFile, threads: Threads) -> None:
         self._file = file
@@ -52,6 +62,8 @@ class Preallocation:
         self._lock = threading.Lock()
         self._is_closed = False
         self._is_asked = False
+        self._most_step_bytes = MOST_ROOM_BYTES
+        self.on_short: Callable[[int], None] = ignore_size
         self.end = file.size // UNIT_BYTES * UNIT_BYTES  # a reused spare file already has space
 
     def ensure(self, end: int, *, leave_headroom: bool = False) -> None:
@@ -61,17 +73,16 @@ class Preallocation:
         with self._lock:
             if self._is_closed or end <= self.end:
                 return
-            step = min(MOST_ROOM_BYTES, max(FIRST_ROOM_BYTES, self.end))
+            disk = self._measure()
             try:
-                self._allocate(max(end, self.end + step), leave_headroom=True)
+                self._allocate(max(end, self.end + self._step_bytes), disk)
             except OSError:
                 # The disk is nearly full, so take only what is needed.
-                self._allocate(end, leave_headroom=leave_headroom)
+                self._allocate(end, disk if leave_headroom else None)
 
     def ensure_soon(self, end: int) -> None:
         """Allocate more space in the background if ``end`` is close to the allocated end."""
-        step = min(MOST_ROOM_BYTES, max(FIRST_ROOM_BYTES, self.end))
-        if end + step // 2 > self.end and not self._is_asked:
+        if end + self._step_bytes // 2 > self.end and not self._is_asked:
             self._is_asked = True
             self._threads.put(self._more)
 
@@ -99,13 +110,29 @@ class Preallocation:
         finally:
             self._is_asked = False
 
-    def _allocate(self, end: int, *, leave_headroom: bool) -> None:
+    @property
+    def _step_bytes(self) -> int:
+        return max(FIRST_ROOM_BYTES, min(self._most_step_bytes, self.end))
+
+    def _measure(self) -> DiskSpace | None:
+        """Measure the disk, and fit the steps and the segment to it. None means that it failed."""
+        try:
+            disk = measure_disk(self._file.path)
+        except OSError:
+            return None
+        room = room_on(disk)
+        self._most_step_bytes = min(MOST_ROOM_BYTES, room.step_bytes // 4)
+        if room.is_short:
+            self.on_short(room.step_bytes)
+        return disk
+
+    def _allocate(self, end: int, disk: DiskSpace | None) -> None:
+        """Allocate up to ``end``, and leave the headroom of ``disk`` free if that is given."""
         end = padded(end)
-        if leave_headroom:
-            free, headroom = free_and_headroom(self._file.path)
-            if headroom and free - (end - self.end) < headroom:
-                text = f"No space left on device, of which {headroom >> 20} MiB must stay free"
-                raise OSError(errno.ENOSPC, text)
+        headroom = 0 if disk is None else disk.headroom_bytes
+        if disk and headroom and disk.free_bytes - (end - self.end) < headroom:
+            text = f"No space left on device, of which {headroom >> 20} MiB must stay free"
+            raise OSError(errno.ENOSPC, text)
         try:
             self._file.allocate(self.end, end)
         except OSError:

@@ -28,7 +28,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, post
 from woodpecker.segments.base import TAKEN_OVER
 from woodpecker.segments.file.aligned import BUFFER_BYTES, SMALL_BYTES, Buffers
-from woodpecker.segments.file.append import Appender
+from woodpecker.segments.file.append import Appender, ignore_size
 from woodpecker.segments.file.recovery import first_position
 
 _MARGIN_BYTES = 1 << 16  # allowance for headers and padding in a reservation
@@ -160,7 +160,13 @@ class FileWriter:
         self._spare_timer: asyncio.TimerHandle | None = None
         self._has_begun = False
         self._is_released = False
+        appender.room.on_short = self._fit
         disk.used(self)
+
+    def _fit(self, segment_bytes: int) -> None:
+        """Ask for a roll after the next block if the segment is large for its disk [C701]."""
+        if self._submitted_bytes >= segment_bytes:
+            self.wants_roll = True
 
     def begin(self, segment: Segment) -> None:
         self._has_begun = True
@@ -425,6 +431,7 @@ class FileWriter:
 
     async def _release(self, work: Callable[[], None]) -> None:
         self._is_released = True
+        self._appender.room.on_short = ignore_size
         self._disk.released(self)
         for task in (self._watch, self._descriptor_wait):
             if task is not None:

@@ -77,6 +77,18 @@ class Counters(Answer):
     ack_ms: list[tuple[float, int]]
 
 
+class DirectoryUse(Answer):
+    """A directory that holds channels, and its disk. ``limit_bytes`` is the sum of their size limits."""
+
+    directory: str
+    total_bytes: int
+    free_bytes: int
+    retained_bytes: int
+    copying_bytes: int
+    deleting_bytes: int
+    limit_bytes: int
+
+
 class Overview(Answer):
     """A summary of the service. ``has_service`` is false if the console shows only a store.
 
@@ -85,6 +97,7 @@ class Overview(Answer):
     ``last_backup_at_ms`` is when the last successful backup began, or null if none is recorded.
     ``survives`` is the weakest answer of all logs. ``by_mode`` is empty unless some logs are pinned to a mode.
     ``transfer_per_month`` is what the traffic of mode quorum costs on top, if the journals are in three zones.
+    ``disks`` divides the used space of each directory. It is empty for a bucket.
     """
 
     version: str
@@ -109,6 +122,7 @@ class Overview(Answer):
     last_backup_at_ms: int | None = None
     by_mode: tuple[ModePart, ...] = ()
     transfer_per_month: float | None = None
+    disks: tuple[DirectoryUse, ...] = ()
 
 
 class MemoryUse(Answer):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
+from woodpecker.core.disk_space import PLANNED_SHARE, limits_fit
 from woodpecker.core.durability import Protection, protection_of
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
@@ -13,6 +14,7 @@ from woodpecker.server.console.health_notices import health_notices
 from woodpecker.server.console.overload_notices import overload_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
+from woodpecker.streaming.core.cluster.disks import capacity_of, disks_of
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
@@ -22,6 +24,7 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
+SIZES = "woodpecker channel list --sizes"
 
 
 def needs_of(
@@ -38,6 +41,7 @@ def needs_of(
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
     found += _of_full_disks(state.pchannels)
+    found += _of_small_disks(state.pchannels)
     found += _of_archives(state.pchannels)
     found += _of_slowed(state.pchannels)
     if advice := state.rebalance_advice:
@@ -170,9 +174,23 @@ def _of_full_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
                 level=PROBLEM,
                 text=f"No message has been written to {one.pchannel} since it refused a write: "
                 f"{one.status.reason}.",
-                command="woodpecker channel list --sizes",
+                command=SIZES,
             )
             return
+
+
+def _of_small_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """A notice for each disk that is too small for the size limits of its channels."""
+    for disk in disks_of(pchannels):
+        if not limits_fit(disk.limit_bytes, capacity_bytes := capacity_of(disk)):
+            yield Need(
+                level=NOTICE,
+                text=f"The channels' size limits add up to {disk.limit_bytes / 1e9:.2f} GB, but "
+                f"{disk.directory} has only {capacity_bytes / 1e9:.2f} GB, so writes may stop. Lower "
+                f"the limits to {PLANNED_SHARE:.0%} of that, or enlarge the disk. A limit counts for "
+                "each partition.",
+                command=SIZES,
+            )
 
 
 def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
@@ -199,12 +217,14 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
             more = status.slowed_count - len(status.slowed_channels)
             names = ", ".join(map(repr, status.slowed_channels)) + f" and {more} more" * (more > 0)
             each = " for each channel" * (status.slowed_count > 1)
+            why = f"they write faster than {one.node} can archive. For more speed, add a member or a worker"
+            if status.slowed_by_disk:
+                why = "its disk is nearly full. Lower a retention, delete a channel or enlarge the disk"
             yield Need(
                 level=NOTICE,
                 text=f"Producers of {names} are slowed to {status.slowed_bytes_s / 1e6:.2f} MB/s{each} "
-                f"on {one.pchannel}, because they write faster than {one.node} can archive. "
-                "For more speed, add a member or a worker.",
-                command="woodpecker docs cluster",
+                f"on {one.pchannel}, because {why}.",
+                command=SIZES if status.slowed_by_disk else "woodpecker docs cluster",
             )
 
 

@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import asdict
 
 from prometheus_client import CollectorRegistry
 
@@ -39,6 +40,7 @@ from woodpecker.server.console.survey import stop_reason, survey
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.cluster.disks import disks_of
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
@@ -113,6 +115,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         last_backup_at_ms=backup_ms,
         by_mode=_by_mode(parts, writable, in_bucket=in_bucket),
         transfer_per_month=None if state.bill is None else transfer_per_month(parts),
+        disks=tuple(answers.DirectoryUse(**asdict(one)) for one in disks_of(state.pchannels)),
     )
 
 

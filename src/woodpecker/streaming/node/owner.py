@@ -234,6 +234,8 @@ class PchannelOwner:
             slowed_channels=tuple(archive.slowed_topics[:NAMED_TOPICS]),
             slowed_count=len(archive.slowed_topics),
             slowed_bytes_s=archive.slowed_bytes_s,
+            slowed_by_disk=archive.slowed_by_disk,
+            disk=leader.disk.status,
             splits=len(leader.layout.splits),
             split_state=self._split_state,
             revision=leader.sequencer.acked + leader.earliest,
@@ -403,6 +405,8 @@ class PchannelOwner:
 
     async def _open_writer(self, term: int) -> Event:
         assert self._log is not None
+        # If another program has filled the disk, this frees the room for a new segment [C705].
+        await self._context.disks.lend_if_exhausted("")
         try:
             self._writer = await self._log.open_writer(claim=(term, self._context.incarnation))
         except (Conflict, LogEnded, NotFound) as error:

@@ -35,6 +35,7 @@ from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.checkups import Checkups
+from woodpecker.streaming.node.disk_use import NodeDisks
 from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFollower
 from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
@@ -179,6 +180,7 @@ class StreamingNode:
             quotas=Quotas(authorizer, runtime, self.catalog, observer, settings.metrics_limit),
             archive_budget=ArchiveBudget(settings, self.scheduler),
             scheduler=self.scheduler,
+            disks=NodeDisks(client.environment.disks, runtime, settings),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}

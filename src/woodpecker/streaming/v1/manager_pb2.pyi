@@ -240,8 +240,26 @@ class LogTraffic(_message.Message):
     coordination_us: int
     def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., bytes_s: _Optional[_Iterable[int]] = ..., request_us: _Optional[_Iterable[int]] = ..., coordination_us: _Optional[int] = ...) -> None: ...
 
+class DiskStatus(_message.Message):
+    __slots__ = ("directory", "total_bytes", "free_bytes", "retained_bytes", "copying_bytes", "deleting_bytes", "limit_bytes")
+    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    COPYING_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DELETING_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    directory: str
+    total_bytes: int
+    free_bytes: int
+    retained_bytes: int
+    copying_bytes: int
+    deleting_bytes: int
+    limit_bytes: int
+    def __init__(self, directory: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., copying_bytes: _Optional[int] = ..., deleting_bytes: _Optional[int] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
+
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +283,8 @@ class PchannelStatus(_message.Message):
     SLOWED_CHANNELS_FIELD_NUMBER: _ClassVar[int]
     SLOWED_COUNT_FIELD_NUMBER: _ClassVar[int]
     SLOWED_BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    SLOWED_BY_DISK_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -288,7 +308,9 @@ class PchannelStatus(_message.Message):
     slowed_channels: _containers.RepeatedScalarFieldContainer[str]
     slowed_count: int
     slowed_bytes_s: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ...) -> None: ...
+    slowed_by_disk: bool
+    disk: DiskStatus
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ..., slowed_by_disk: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

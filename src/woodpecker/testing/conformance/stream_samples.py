@@ -96,6 +96,16 @@ STATUS = frames.PchannelStatus(
     slowed_channels=["orders"],
     slowed_count=3,
     slowed_bytes_s=1 << 20,
+    slowed_by_disk=True,
+    disk=frames.DiskStatus(
+        directory="/data",
+        total_bytes=9,
+        free_bytes=1,
+        retained_bytes=2,
+        copying_bytes=3,
+        deleting_bytes=4,
+        limit_bytes=5,
+    ),
 )
 ENTRY = frames.MapEntry(
     pchannel="p0", term=3, node="n1", incarnation="f" * 32, address="h:1", serving=True

@@ -16,6 +16,7 @@ from tests.unit.streaming.node.test_archive_rounds import (
 )
 
 from woodpecker.client.objects import LogObjects
+from woodpecker.core.disk_space import Copy
 from woodpecker.errors import NotWritten, OutcomeUnknown
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core import features
@@ -165,8 +166,8 @@ async def test_a_failed_join_leaves_no_object_and_is_repeated(monkeypatch, fault
 
 @on_virtual_time
 async def test_joins_wait_for_room_on_the_disk(monkeypatch):
-    async def nearly_full(*_, frees_space=True):
-        if not frees_space:
+    async def nearly_full(_objects, _storage, _size_bytes, kind):
+        if kind is Copy.JOIN:
             raise NotWritten("no room")
 
     monkeypatch.setattr(store, "check_headroom", nearly_full)
@@ -175,6 +176,24 @@ async def test_joins_wait_for_room_on_the_disk(monkeypatch):
         assert len(slices_of(member)) == 16
         monkeypatch.undo()
         await until(lambda: is_joined(member))
+
+
+@on_virtual_time
+async def test_the_rest_of_a_trimmed_slice_gets_no_storage_class(monkeypatch):
+    put_stream, classes = LogObjects.put_stream, []
+
+    async def noting(objects, name, parts, **options):
+        classes.append(options["long_lived"])
+        await put_stream(objects, name, parts, **options)
+
+    monkeypatch.setattr(LogObjects, "put_stream", noting)
+    async with shared_log(**SMALL, archive_dead_age_ms=60_000) as (_, member, producing):
+        await fill(member, producing)
+        assert set(classes) == {True}
+        classes.clear()
+        await cut_at(member, 1)
+        await until(lambda: classes)
+        assert classes == [False]
 
 
 @pytest.mark.parametrize(("level", "start"), [(9, 1), (9, 6), (9, 17), (8, 4)])

@@ -135,6 +135,9 @@ function cost({ cost_per_month: dollars, max_cost_per_month: limit }) {
   return limit ? `${text} (limit: $${count(limit)})` : text;
 }
 
+const diskUse = (disk) =>
+  `${bytes(disk.retained_bytes)} retained, ${bytes(disk.copying_bytes)} to copy, ${bytes(disk.deleting_bytes)} to delete, ${bytes(disk.free_bytes)} free`;
+
 const About = ({ found }) => html`<section aria-labelledby="about">
   <h2 id="about">${found.has_service ? "Service" : "Store"}</h2>
   <${Facts}
@@ -144,6 +147,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["Channels", found.has_service && html`<a href="#/channels">${count(found.channels)}</a>`],
       ["Partitions", found.has_service && count(found.partitions)],
       ["Caches of channels", found.has_service && bytes(found.memory_bytes)],
+      ...found.disks.map((disk) => [found.disks.length > 1 ? `Disk of ${disk.directory}` : "Disk", diskUse(disk)]),
       ["Cost of requests", found.cost_per_month !== null && cost(found)],
       ["Traffic to journals", found.transfer_per_month >= 1 && transfer(found.transfer_per_month)],
       ["Last backup", found.last_backup_at_ms !== null && (found.last_backup_at_ms ? moment(found.last_backup_at_ms) : "No good one is left")],

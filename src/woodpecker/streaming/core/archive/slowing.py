@@ -132,6 +132,6 @@ def slowed(topic: str, bytes_s: int, after_ms: int) -> Refusal:
     """Return what a producer is told while it has to wait."""
     text = (
         f"{topic!r} is slowed to {bytes_s} bytes a second, because its log is written faster than "
-        "it can be archived: send more slowly, or add a member"
+        "it can be archived or its disk can be freed: send more slowly, or see `woodpecker status`"
     )
     return Refusal(kind=ErrorCode.LATER, message=text, after_ms=after_ms)

@@ -8,6 +8,7 @@ from dataclasses import field
 
 from msgspec import structs
 
+from woodpecker.core.disk_space import TIGHT_DIRTY_RATIO
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.compaction import (
     NEVER,
@@ -98,6 +99,8 @@ class Compactor:
     async def _due(self, vcid: int, policy: Policy) -> Due | None:
         leader = self._leader
         archives, now_us = leader.sequencer.fold.archives, leader.sequencer.age_clock_us
+        if leader.disk.room.is_tight and policy.min_dirty_ratio > TIGHT_DIRTY_RATIO:
+            policy = structs.replace(policy, min_dirty_ratio=TIGHT_DIRTY_RATIO)
         # Loading the subscriptions may cost a request, which an idle channel must not cause.
         if what_is_due(archives.of(vcid), policy, now_us) is None:
             return None

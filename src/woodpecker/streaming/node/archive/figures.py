@@ -42,6 +42,7 @@ class ArchiveFigures:
         merged_bytes, is_merging_behind: what it has merged, and whether that is too little [C564].
         unsettled_slices, old_slices: those that await a merge or join, and the backlog of old ones.
         slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
+        slowed_by_disk: whether they wait for free space instead.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class ArchiveFigures:
         self.merged_bytes, self.is_merging_behind = 0, False
         self.unsettled_slices = self.old_slices = 0
         self.slowed_topics: Sequence[str] = ()
+        self.slowed_by_disk = False
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
         self.slices = self.unused_bytes = 0
         self._damaged = damaged
@@ -61,6 +63,11 @@ class ArchiveFigures:
         self._counted = (-1, float("-inf"))  # the fold's seq and the time
         self._due: deque[_Due] = deque()
         self._recorded_ms = runtime.monotonic_ms()
+
+    @property
+    def has_due(self) -> bool:
+        """Whether a portion is due and not recorded yet."""
+        return bool(self._due)
 
     @property
     def lag_ms(self) -> int:
@@ -96,12 +103,12 @@ class ArchiveFigures:
         for debt in (self.copying, self.merging, self.compacting):
             debt.set(0)
 
-    def count(self) -> None:
+    def count(self, every_ms: float = COUNT_EVERY_MS) -> None:
         """Update the sizes, unless nothing has changed or they were counted a moment ago."""
         fold, now_ms = self._fold, self._runtime.monotonic_ms()
         seq, counted_ms = self._counted
         self.damaged_slices = self._damaged.count()
-        if seq == fold.next_seq or now_ms < counted_ms + COUNT_EVERY_MS or not has_archive(fold):
+        if seq == fold.next_seq or now_ms < counted_ms + every_ms or not has_archive(fold):
             return
         self._counted = fold.next_seq, now_ms
         self.slices = fold.archives.count_slices()

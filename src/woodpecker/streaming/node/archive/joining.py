@@ -10,6 +10,7 @@ from contextlib import aclosing, contextmanager
 from functools import partial
 
 from woodpecker.codec.compression import Buffer
+from woodpecker.core.disk_space import Copy
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.waves import in_pool
@@ -66,15 +67,17 @@ class Join:
 
         Args:
             parts: they describe the messages in all those blocks.
+            head: what a purge has left of a block. The next trim makes it purge this slice again,
+                so the slice gets no storage class, which would bill each copy for a month [C706].
         """
-        store = self._store
+        store, kind = self._store, Copy.BULK if len(self._old) == 1 else Copy.JOIN
         rows = [row for row, _ in head] + [row for _, some in sources for row in some]
-        with store.new_object() as new:
+        with store.new_object(kind) as new:
             made, index = joined_slice(self._vcid, parts, rows, new.token, 0)
             new.add_made(self._vcid, made, ())
             first = b"".join([index, *(data for _, data in head)])
             async with aclosing(self._bytes(first, sources)) as stream:
-                await store.write_stream(new, stream, self._pace, frees_space=len(self._old) == 1)
+                await store.write_stream(new, stream, self._pace, may_go_cold=not head)
             change = Replacement(self._vcid, tuple(one.place for one in self._old), (made,))
             if not store.replace([change], [new], {self._vcid: self._policy}):
                 raise Abandoned

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from msgspec import Struct
 
 from woodpecker.client.objects import storages_with_class
+from woodpecker.core.disk_space import PartlyDead
 from woodpecker.streaming.core.archive import joining
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.merging import Fate, Run, is_worth_rewriting, weight_of
@@ -189,6 +190,8 @@ class MergePlanner:
         table, joined, due = self._fold.archive_objects, self.joined_bytes, set[int]()
         for token in [token for token in joined if token not in table]:
             del joined[token]
+        if self._leader.disk.room.is_short:
+            return await self._due_on_short_disk()
         objects = list(table.values())
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
@@ -200,6 +203,24 @@ class MergePlanner:
             await self._count(len(some))
         return due
 
+    async def _due_on_short_disk(self) -> set[int]:
+        now_us, settings = self._leader.sequencer.clock_us, self._leader.settings
+        # The rest of an object that has only just begun to die will often expire in a moment.
+        before_us = now_us - settings.archive_interval_ms * 1000
+        objects, found = list(self._fold.archive_objects.values()), list[PartlyDead]()
+        for first in range(0, len(objects), STEP_SLICES):
+            some = objects[first : first + STEP_SLICES]
+            found += [
+                PartlyDead(
+                    one.token, one.size_bytes, one.used_bytes,
+                    is_due=one.dead_tick < before_us and is_worth_rewriting(one, now_us, settings),
+                )
+                for one in some
+                if one.dead_tick
+            ]  # fmt: skip
+            await self._count(len(some))
+        return await self._leader.disk.to_rewrite(found) if found else set()
+
     def _may_move(self, vcid: int, one: Slice) -> bool:
         leader, settings = self._leader, self._leader.settings
         stored = self._fold.archive_objects.get(one.token)
@@ -208,6 +229,7 @@ class MergePlanner:
         # Nothing records why bytes died under an earlier leader, but here joins are the likely cause.
         if (
             stored.dead_tick < leader.archive.leader_tick
+            and not leader.disk.room.is_short
             and weight_of(one) >= settings.archive_block_bytes
             and joining.may_be_joined(self._fold, vcid, one, settings)
         ):

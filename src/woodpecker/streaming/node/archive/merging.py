@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from itertools import groupby
 from operator import attrgetter
 
+from woodpecker.core.disk_space import may_join
 from woodpecker.errors import Corrupt, NotWritten, WoodpeckerError
 from woodpecker.observability import names
 from woodpecker.runtime.waves import in_pool
@@ -181,9 +182,13 @@ class Merger:
                 yield from in_portions(list(alike), self._built_bytes)
 
     async def _has_room(self, jobs: Sequence[Job]) -> bool:
-        """Return False if these are joins, and the disk is too full for work that frees nothing."""
-        size_bytes = sum(job.size_bytes for job in jobs)
-        if not jobs[0].is_join or await self._leader.archive.has_spare_room(size_bytes):
+        """Return False if these jobs free nothing, and the disk is too full for that [C701]."""
+        size_bytes, room = sum(job.size_bytes for job in jobs), self._leader.disk.room
+        if not jobs[0].is_join:
+            return not (jobs[0].is_merge and room.is_tight)
+        largest_bytes = max(job.size_bytes for job in jobs)
+        fits = may_join(room, largest_bytes, len(self._leader.sequencer.fold.archives))
+        if fits and await self._leader.archive.has_spare_room(size_bytes):
             return True
         # The objects that wait for these joins would take up the disk in vain.
         self._planner.joined_bytes.clear()

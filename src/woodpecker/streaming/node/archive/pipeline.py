@@ -132,6 +132,7 @@ class Pipeline:
 
     async def _gather(self, one: Round, scan: LogScan, memory: WorkReservation) -> None:
         try:
+            await self._leader.disk.check_round()
             await one.gather(scan, memory)
         except Exception:
             # Otherwise the rounds before a damaged block would be given up at every attempt.
@@ -158,7 +159,9 @@ class Pipeline:
             await previous
         tail = leader.tail.describe(leader.sequencer.acked)
         age_ms = now_ms() - one.goal.noted_ms
-        if delay_ms := timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings):
+        delay_ms = timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings)
+        # Until the record, the messages take their space twice [C435].
+        if delay_ms and not leader.disk.room.is_tight:
             await leader.runtime.sleep_ms(delay_ms)
         await one.record()
         self.recorded_seq = one.end_seq

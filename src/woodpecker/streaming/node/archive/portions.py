@@ -56,6 +56,24 @@ class Portions:
         if self._young and self._young[0].goal.seq <= self._full_seq:
             self._take_due(leader.runtime.monotonic_ms())
 
+    def advance_by_space(self, step_bytes: int) -> None:
+        """Make so much due that less than a step of the log is left uncopied [C701]."""
+        leader, figures = self._leader, self._leader.archive.figures
+        new_bytes = leader.written_bytes - self._noted_bytes
+        young_bytes = new_bytes + sum(one.size_bytes for one in self._young)
+        # An earlier leader, or a transaction that was open, may have left messages behind.
+        is_left_behind = (
+            not figures.has_due
+            and figures.backlog_bytes >= young_bytes + step_bytes
+            and leader.runtime.monotonic_ms() >= self._noted_ms + timing.FOLLOWER_MS
+        )
+        if self._fold.uncopied and (is_left_behind or new_bytes >= step_bytes):
+            self._note()
+            young_bytes = sum(one.size_bytes for one in self._young)
+        while self._young and (is_left_behind or young_bytes >= step_bytes):
+            young_bytes -= self._young[0].size_bytes
+            self._take_oldest()
+
     def advance_to(self, goal: Goal) -> None:
         """Make a goal due at once, unless a later one is."""
         if self.goal is None or self.goal.seq <= goal.seq:
@@ -89,5 +107,9 @@ class Portions:
             )
             if not (is_old or is_early):
                 return
-            self.goal = self._young.popleft().goal
-            leader.archive.figures.became_due(one.goal.seq, one.size_bytes)
+            self._take_oldest()
+
+    def _take_oldest(self) -> None:
+        one = self._young.popleft()
+        self.goal = one.goal
+        self._leader.archive.figures.became_due(one.goal.seq, one.size_bytes)

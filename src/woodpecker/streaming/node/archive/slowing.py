@@ -1,4 +1,7 @@
-"""Slows the heaviest topics of a log whose copying cannot keep up, by ``core/archive/slowing.py``."""
+"""Slows the heaviest topics of a log whose copying cannot keep up, or whose disk is short.
+
+``streaming/core/archive/slowing.py`` and ``core/disk_space.py`` have the rules.
+"""
 
 from __future__ import annotations
 
@@ -49,19 +52,22 @@ class SlowedTopics:
         self._looked_ms, self._copied_bytes = now_ms, figures.copied_bytes
         self._state = slowing.step(self._state, seen, leader.settings)
         before = self._accounts
-        self._accounts = self._divide_limit(seen.passed_ms) if self._state.limit_bytes_s else {}
+        disk_limit = leader.disk.room.rate_bytes_s if leader.settings.slow_producers else 0
+        limit = min(filter(None, (self._state.limit_bytes_s, disk_limit)), default=0)
+        figures.slowed_by_disk = limit == disk_limit > 0
+        self._accounts = self._divide_limit(limit, seen.passed_ms) if limit else {}
         if self._accounts.keys() != before.keys():
             leader.slow_topics(self._accounts)
         self._report(self._delayed_since(now_ms - SLOWED_FOR_MS))
 
     @property
     def _is_active(self) -> bool:
-        return bool(self._state.limit_bytes_s or self._state.losing_ms)
+        return bool(self._state.limit_bytes_s or self._state.losing_ms or self._accounts)
 
     def _delayed_since(self, since_ms: float) -> set[str]:
         return {topic for topic, one in self._accounts.items() if one.delayed_until_ms > since_ms}
 
-    def _divide_limit(self, passed_ms: float) -> dict[str, Account]:
+    def _divide_limit(self, limit_bytes_s: int, passed_ms: float) -> dict[str, Account]:
         """Return an account for each topic that comes near its part of the log's limit."""
         leader, rates = self._leader, Counter[str]()
         for vcid, size_bytes in leader.counts.received_bytes.items():
@@ -69,7 +75,7 @@ class SlowedTopics:
                 rates[slowed_as(channel.name)] += int(size_bytes * 1000 / passed_ms)
         waiting = self._delayed_since(self._looked_ms - WAITING_FOR_MS)
         others = (rate for topic, rate in rates.items() if topic not in waiting)
-        quota = Quota(bytes_s=slowing.topic_limit(self._state.limit_bytes_s, others, len(waiting)))
+        quota = Quota(bytes_s=slowing.topic_limit(limit_bytes_s, others, len(waiting)))
         heavy = {topic for topic, rate in rates.items() if 2 * rate > quota.bytes_s}
         accounts = {}
         for topic in sorted(heavy | self._delayed_since(self._looked_ms - SLOWED_FOR_MS)):
@@ -81,9 +87,10 @@ class SlowedTopics:
     def _report(self, topics: set[str]) -> None:
         figures, name = self._figures, self._leader.name
         if topics and not figures.slowed_topics:
+            why = "space is freed on its disk" if figures.slowed_by_disk else "it can be archived"
             _log.warning(
-                "%s is written faster than it can be archived, so its heaviest producers are "
-                "slowed; `woodpecker status` names their topics", name,
+                "%s is written faster than %s, so its heaviest producers are slowed; "
+                "`woodpecker status` names their topics", name, why,
             )  # fmt: skip
         elif figures.slowed_topics and not topics:
             _log.info("%s: producers are no longer slowed", name)

@@ -25,6 +25,8 @@ from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds, OwnNeeds
 
+SHORT_DISK_EVERY_MS = 500.0  # between steps, while much waits to be freed
+
 
 class Freeing:
     """Trims one leader's log behind its archive, and deletes the objects that are dead.
@@ -52,6 +54,7 @@ class Freeing:
         self._dead = DeadObjects(leader, self._family)
         self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
         self._next_sweep_ms = 0.0
+        self._stepped_ms = float("-inf")
         self._marked = (False, False)
         self._news_end = 0
         self._seen_end = 0  # the end of the log, as last seen or written here
@@ -63,6 +66,8 @@ class Freeing:
         if self._marked < self._marks():
             return True
         now_ms = self._leader.runtime.monotonic_ms()
+        if now_ms >= self._stepped_ms + SHORT_DISK_EVERY_MS and self._is_hurried():
+            return True
         if now_ms < self._next_ms:
             return False
         waiting = self._waiting()
@@ -73,10 +78,35 @@ class Freeing:
         self._next_ms = now_ms + self._leader.settings.free_interval_ms
         return False
 
+    def unneeded(self) -> int:
+        """Return the seq below which nobody needs the log."""
+        fold = self._leader.sequencer.fold
+        if not may_have_objects(fold):
+            return self._retention.unneeded
+        unneeded = needed_from(fold) if self._follows_archive() else self._retention.unneeded
+        return min(fold.low, unneeded)
+
+    def _is_hurried(self) -> bool:
+        """Return whether the disk is short, and a step of it waits to be sealed or freed [C701]."""
+        disk = self._leader.disk
+        if not disk.room.is_short:
+            return False
+        if may_have_objects(self._leader.sequencer.fold):
+            self._dead.notice()
+        unused_bytes = self._leader.archive.figures.unused_bytes
+        # Only a step learns that segments were sealed, and until then room is reserved for them.
+        waiting_bytes = max(
+            disk.spent_bytes(self.unneeded()) + unused_bytes, disk.layout.unsealed_bytes
+        )
+        return waiting_bytes >= disk.room.step_bytes
+
     async def step(self) -> None:
         """Free what may go now, and prepare for the rest. Raises: Refused, WoodpeckerError."""
         leader = self._leader
-        self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
+        self._stepped_ms = leader.runtime.monotonic_ms()
+        self._next_ms = self._stepped_ms + leader.settings.free_interval_ms
+        if is_hurried := self._is_hurried():
+            await leader.disk.make_room_for_records()
         has_slices, _ = marks = self._marks()
         if self._marked < marks:
             await self._mark()
@@ -99,7 +129,7 @@ class Freeing:
         steps = plan(layout, record, waiting, is_archived=follows_archive, has_reserve=has_reserve)
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
-        self._roll_if_due(layout, steps)
+        self._roll_if_due(layout, steps, is_hurried=is_hurried)
         if steps.needs_checkpoint:
             await self._advance_checkpoints(record)
         self._done = None if steps.free_to or steps.needs_roll else waiting
@@ -127,11 +157,8 @@ class Freeing:
             return Waiting(unneeded=self._retention.unneeded, news_end=self._news_end)
         self._dead.notice()
         self._needs.notice()
-        unneeded = needed_from(fold) if self._follows_archive() else self._retention.unneeded
         waiting = Waiting(
-            unneeded=min(fold.low, unneeded),
-            news_end=self._news_end,
-            trim_limit=self._family.trim_limit,
+            unneeded=self.unneeded(), news_end=self._news_end, trim_limit=self._family.trim_limit
         )
         return self._with_unsafe(waiting)
 
@@ -179,17 +206,18 @@ class Freeing:
                     await cursor.delete()
         self._next_sweep_ms = leader.runtime.monotonic_ms() + leader.settings.sweep_interval_ms
 
-    def _roll_if_due(self, layout: Layout, steps: Plan) -> None:
+    def _roll_if_due(self, layout: Layout, steps: Plan, *, is_hurried: bool) -> None:
         if not steps.needs_roll:
             self._in_the_way = None
             return
         now_ms, settings = self._leader.runtime.monotonic_ms(), self._leader.settings
         if self._in_the_way is None or self._in_the_way[0] != layout.open_from:
             self._in_the_way = (layout.open_from, now_ms)
+        room = self._leader.disk.room
         if is_roll_due(
             steps.waiting_bytes,
             now_ms - self._in_the_way[1],
-            roll_bytes=settings.free_roll_bytes,
+            roll_bytes=room.step_bytes if is_hurried else settings.free_roll_bytes,
             patience_ms=settings.free_patience_ms,
         ):
             self._leader.writer.roll()

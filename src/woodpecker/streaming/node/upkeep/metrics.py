@@ -21,6 +21,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.write.rates import Mode, RateState
 from woodpecker.streaming.core.write.ticks import Ticks
+from woodpecker.streaming.frames import DiskStatus
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 
 QUEUE_STATES = ("waiting", "running", "delayed", "rejected", "dead")
@@ -70,6 +71,7 @@ class Counts:
         self.last_second = LogTraffic(pchannel=pchannel)
         self.newest: dict[int, BatchMeta] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
+        self._has_disk = False
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
 
@@ -230,6 +232,21 @@ class Counts:
             self._observer.count(Counter.STREAM_ARCHIVE_WRITTEN, written_bytes - self._archived)
             self._archived = written_bytes
 
+    def show_disk(self, status: DiskStatus | None, reserve_bytes: int) -> None:
+        """Set the gauges of a log in a directory. They appear only once there is a status."""
+        if status is None and not self._has_disk:
+            return
+        self._has_disk, status = status is not None, status or DiskStatus()
+        for state, size_bytes in (
+            ("retained", status.retained_bytes),
+            ("copying", status.copying_bytes),
+            ("deleting", status.deleting_bytes),
+            ("reserved", reserve_bytes),
+        ):
+            self._observer.gauge(
+                Gauge.STREAM_DISK_BYTES, size_bytes, pchannel=self._pchannel, state=state
+            )
+
     def show_sessions(self, count: int, room: int) -> None:
         """Set the gauges of the sessions of Kafka producers."""
         self._observer.gauge(Gauge.KAFKA_SESSIONS, count, pchannel=self._pchannel)
@@ -248,6 +265,7 @@ class Counts:
         """Flush the counters and set the gauges to zero when the leader stops."""
         self.tell()
         self.show_archive(None, 0)
+        self.show_disk(None, 0)
         self.show_queues({}, 0)
         self.show_sessions(0, 0)
         empty = Fold()

@@ -20,7 +20,7 @@ from woodpecker.streaming.node.read.locating import low_at, seq_at
 from woodpecker.streaming.node.read.moving_starts import apply_age
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 
-EVERY_MS = 60_000.0
+EVERY_MS, TIGHT_DISK_EVERY_MS = 60_000.0, 2_000.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -65,7 +65,8 @@ class Retention:
     def is_due(self) -> bool:
         """Return whether it is time to poll again and anything could be trimmed."""
         leader = self._leader
-        if leader.runtime.monotonic_ms() < self._next_ms:
+        early_ms = EVERY_MS - TIGHT_DISK_EVERY_MS if leader.disk.room.is_tight else 0.0
+        if leader.runtime.monotonic_ms() < self._next_ms - early_ms:
             return False
         self._next_ms = leader.runtime.monotonic_ms() + EVERY_MS
         acked = leader.sequencer.acked

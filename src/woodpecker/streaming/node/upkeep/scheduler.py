@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from woodpecker.client.writer import pacer_of
 from woodpecker.core.staleness import StaleMetadata
+from woodpecker.core.store_errors import kind_of
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -28,6 +28,7 @@ from woodpecker.streaming.node.upkeep.checkpoints import (
     sweep_checkpoints,
     write_checkpoint,
 )
+from woodpecker.streaming.node.upkeep.disk_watch import DiskWatch
 from woodpecker.streaming.node.upkeep.freeing import Freeing
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
 from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
@@ -75,7 +76,8 @@ class Upkeep:
         spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
         self._slowed = SlowedTopics(leader)
-        archiver = Archiver(leader)
+        archiver = self._archiver = Archiver(leader)
+        self._disk = DiskWatch(leader, self._freeing.unneeded, self._hurry)
         self._tasks = [
             spawn(self._guarded(leader.timers.run()), f"transaction timers of {leader.name}"),
             spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
@@ -86,6 +88,7 @@ class Upkeep:
             spawn(self._guarded(archiver.keep_compacting()), f"compactions of {leader.name}"),
             spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
             spawn(self._guarded(self._freeing.keep_deleting()), f"deletions of {leader.name}"),
+            spawn(self._guarded(self._disk.run()), f"disk of {leader.name}"),
             spawn(self._watch(), f"end of {leader.name}"),
         ]
         if not leader.counts.is_silent:
@@ -96,6 +99,7 @@ class Upkeep:
         """Cancel all tasks and stop counting the pchannel's stored bytes and sessions."""
         await cancel_and_wait(*self._tasks, self._saving)
         self._leader.archive.figures.close()
+        self._leader.disk.close()
         self._leader.context.quotas.forget(self._leader.name)
         self._leader.context.sessions.forget(self._leader.name)
 
@@ -161,15 +165,24 @@ class Upkeep:
             self._count_sessions(leader.session_room)
             self._show()
             self._slowed.look()
+            self._disk.wake_if_on_disk()
             if leader.counts.messages_s:
                 leader.context.archive_budget.note_producer(leader.runtime.monotonic_ms() + LOOK_MS)
             await leader.context.quotas.count_stored_bytes(
                 leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
             )
-            if self._saving is None and (
-                self._is_save_due() or self._retention.is_due() or self._freeing.is_due()
-            ):
-                self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
+            self._save_if_due()
+
+    def _hurry(self) -> None:
+        self._archiver.hurry()
+        self._save_if_due()
+
+    def _save_if_due(self) -> None:
+        if self._saving is None and (
+            self._is_save_due() or self._retention.is_due() or self._freeing.is_due()
+        ):
+            leader = self._leader
+            self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
     async def _tend_subscriptions(self) -> None:
         """Finish the migration of the subscriptions to the log, and measure their lag."""
@@ -203,6 +216,7 @@ class Upkeep:
         leader.counts.tell()
         if not leader.counts.is_silent:
             leader.counts.show_archive(leader.archive.figures, leader.archive.written_bytes)
+            leader.counts.show_disk(leader.disk.status, leader.disk.reserve_bytes)
             leader.counts.show(
                 leader.sequencer.fold,
                 leader.sequencer.ticks,
@@ -258,23 +272,31 @@ class Upkeep:
         leader = self._leader
         try:
             await leader.follow_level()
-            if self._is_save_due():
-                await self._save_checkpoint()
-            await self._retention.apply()
-            if self._freeing.is_due():
-                await self._freeing.step()
-            await leader.drop_trimmed()
+            try:
+                if self._is_save_due():
+                    await self._save_checkpoint()
+            except WoodpeckerError:
+                # Deleting needs no new checkpoint, and may make the room for one.
+                if leader.disk.room.is_tight:
+                    await self._free()
+                raise
+            await self._free()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
             if isinstance(error, StaleMetadata):
                 await leader.context.stamps.report(str(error))
-            # Compare errors without their numbers, because the sizes in them differ each time.
-            reason = re.sub(r"\d+", "", str(error))
+            reason = kind_of(error)
             if reason != self._said:
                 _log.warning(
                     "%s: a checkpoint or trim failed and will be retried: %s", leader.name, error
                 )
             self._said = reason
-            await leader.runtime.sleep_ms(5 * LOOK_MS)
+            await leader.runtime.sleep_ms(LOOK_MS if leader.disk.room.is_tight else 5 * LOOK_MS)
         finally:
             self._saving = None
+
+    async def _free(self) -> None:
+        await self._retention.apply()
+        if self._freeing.is_due():
+            await self._freeing.step()
+        await self._leader.drop_trimmed()

@@ -1,0 +1,198 @@
+"""What one leader's log takes of a directory's disk, and what that disk allows it to do."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from woodpecker.client.disks import Disks
+from woodpecker.client.space import LogSpace
+from woodpecker.core import disk_space
+from woodpecker.core.disk_space import DiskSpace, PartlyDead, Room
+from woodpecker.core.ids import Kind
+from woodpecker.core.space import Layout
+from woodpecker.errors import NotWritten
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.archive.expiry import limits_of
+from woodpecker.streaming.core.archive.rules import is_archived, needed_from
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.frames import DiskStatus
+from woodpecker.streaming.node.archive.figures import ArchiveFigures
+from woodpecker.streaming.settings import StreamSettings
+
+
+class NodeDisks:
+    """Measures each disk once for all logs of a node, and applies ``core/disk_space.py`` to it.
+
+    A node cannot see the logs of its member's other workers, and takes them to be like its own.
+    """
+
+    def __init__(self, disks: Disks, runtime: Runtime, settings: StreamSettings) -> None:
+        self.disks = disks
+        self.users: dict[DiskUse, str] = {}  # with the storage of each
+        self._runtime = runtime
+        self._settings = settings
+        self._latest: dict[str, tuple[DiskSpace | None, Room]] = {}
+        self._due_ms: dict[str, float] = {}
+        self._lent_ms: dict[str, float] = {}
+
+    async def look(self, storage: str, *, at_once: bool = False) -> tuple[DiskSpace | None, Room]:
+        """Return the free space and the room, after measuring them if that is due."""
+        now_ms, settings = self._runtime.monotonic_ms(), self._settings
+        if not at_once and now_ms < self._due_ms.get(storage, now_ms):
+            return self._latest[storage]
+        space = await self.disks.measure(storage)
+        room = disk_space.ample_room(settings.archive_object_bytes)
+        if space is not None:
+            users = [one for one, used in self.users.items() if used == storage]
+            room = disk_space.room_on(
+                space,
+                reserve_bytes=settings.workers * sum(one.reserve_bytes for one in users),
+                writers=settings.workers * sum(one.is_written for one in users),
+                object_bytes=settings.archive_object_bytes,
+            )
+        self._latest[storage], self._due_ms[storage] = (space, room), now_ms + room.look_ms
+        if space is not None and room.is_short and now_ms >= self._lent_ms.get(storage, now_ms):
+            size_bytes = disk_space.set_aside_bytes(space)
+            if size_bytes >= space.aside_bytes + room.round_bytes // 4:
+                await self.disks.set_aside(storage, size_bytes)
+        return space, room
+
+    async def lend(self, storage: str, kept_bytes: int = 0) -> None:
+        """Give up the space that is set aside, down to a size, for work that frees more [C705]."""
+        self._lent_ms[storage] = self._runtime.monotonic_ms() + disk_space.LENT_MS
+        await self.disks.set_aside(storage, kept_bytes)
+
+    async def lend_if_exhausted(self, storage: str) -> None:
+        """Do so if records and new segments may have no room otherwise."""
+        space = await self.disks.measure(storage)
+        if space is not None and disk_space.is_exhausted(space):
+            await self.lend(storage)
+
+
+class DiskUse:
+    """One leader's view of its disk. In a bucket, it always has ample room.
+
+    Attributes:
+        space, room: the result of the last ``look``.
+        reserve_bytes: what the log needs in order to free its oldest segment [C700].
+        is_written: whether it has got messages in the last second.
+        status: how the used space divides, or None in a bucket.
+    """
+
+    def __init__(
+        self, node: NodeDisks, log: LogSpace, fold: Fold, figures: ArchiveFigures,
+        settings: StreamSettings,
+    ) -> None:  # fmt: skip
+        self.space: DiskSpace | None = None
+        self.room = disk_space.ample_room(settings.archive_object_bytes)
+        self.reserve_bytes = self._copy_bytes = 0
+        self.is_written = False
+        self.status: DiskStatus | None = None
+        self._node = node
+        self._log = log
+        self._fold = fold
+        self._figures = figures
+        self._segment_bytes = self.room.step_bytes
+
+    @property
+    def directory(self) -> str:
+        """The directory to which the log is written now, or "" for a bucket."""
+        return self._node.disks.name_of(self._log.storage)
+
+    @property
+    def layout(self) -> Layout:
+        """How the log is stored, as far as that is known without asking the store."""
+        return self._log.known_layout()
+
+    async def look(self, *, at_once: bool = False) -> None:
+        """Tell the node what this log needs, and learn what the disk allows."""
+        layout, storage = self.layout, self._log.storage
+        self._copy_bytes = 0
+        if self._figures.backlog_bytes:
+            self._copy_bytes = disk_space.copying_bytes(
+                layout, needed_from(self._fold), self._figures.backlog_bytes, self._segment_bytes
+            )
+        # A file is sealed in place only if the buffer is on the same disk, which is not known here.
+        self.reserve_bytes = disk_space.reserve_of(
+            layout, self._copy_bytes, seals_by_copying=self._log.kind is not Kind.OBJECT
+        )
+        self._node.users[self] = storage
+        self.space, self.room = await self._node.look(storage, at_once=at_once)
+
+    def close(self) -> None:
+        """Stop counting this log on its disk."""
+        self._node.users.pop(self, None)
+
+    async def check_round(self) -> None:
+        """Raise NotWritten unless another round may begin [C703]."""
+        is_unmeasured = self.space is None and self.directory
+        if not (self.room.is_short or is_unmeasured):
+            return
+        await self.look(at_once=True)
+        space, size_bytes = self.space, self.room.round_bytes
+        if space is None or disk_space.may_begin_round(space, size_bytes, self._copy_bytes):
+            return
+        space = disk_space.lent_to_copies(space)
+        if not disk_space.may_begin_round(space, size_bytes, self._copy_bytes):
+            raise NotWritten(
+                f"no room in {self.directory} for the {self._copy_bytes} bytes that must be copied "
+                "before a segment can go: free space there, or delete or trim a channel"
+            )
+        await self._node.lend(self._log.storage, space.aside_bytes)
+
+    async def make_room_for_records(self) -> None:
+        """Use the space that is set aside if another program has taken all the rest [C705]."""
+        if self.space is not None and disk_space.is_exhausted(self.space):
+            await self._node.lend(self._log.storage)
+
+    async def to_rewrite(self, objects: Sequence[PartlyDead]) -> set[int]:
+        """Choose the objects that a short disk rewrites next, and return their tokens [C703]."""
+        await self.look(at_once=True)
+        if self.space is None:
+            return set()
+        space = disk_space.lent_to_copies(self.space) if self.room.is_full else self.space
+        tokens = set(disk_space.to_rewrite(objects, space, self.room, self._figures.unused_bytes))
+        if tokens and self.room.is_full:
+            await self._node.lend(self._log.storage, space.aside_bytes)
+        return tokens
+
+    def spent_bytes(self, unneeded: int) -> int:
+        """Estimate how much of the log lies below a seq."""
+        layout = self.layout
+        extents = [(one.base_seq, one.end_seq, one.size_bytes) for one in layout.closed]
+        extents.append((layout.open_from, layout.tail, layout.open_bytes))
+        return sum(
+            size_bytes * (min(unneeded, end) - begin) // (end - begin)
+            for begin, end, size_bytes in extents
+            if begin < min(unneeded, end)
+        )
+
+    def count(self, unneeded: int) -> None:
+        """Update ``status``, given the seq below which nobody needs the log. It reads all policies."""
+        if self.space is None:
+            self.status = None
+            return
+        fold, figures, layout = self._fold, self._figures, self.layout
+        spent_bytes = self.spent_bytes(unneeded)
+        needed_bytes = (
+            sum(one.size_bytes for one in layout.closed) + layout.open_bytes - spent_bytes
+        )
+        status = DiskStatus(
+            directory=self.directory,
+            total_bytes=self.space.total_bytes,
+            free_bytes=self.space.free_bytes,
+            retained_bytes=figures.stored_bytes - figures.dead_bytes + needed_bytes,
+            deleting_bytes=figures.dead_bytes + figures.unused_bytes + spent_bytes,
+            limit_bytes=sum(limits_of(fold, vcid)[1] or 0 for vcid in fold.policies),
+        )
+        if is_archived(fold):
+            # The rest of the log belongs to removed channels, or is the log's own overhead.
+            copying_bytes = min(needed_bytes, figures.backlog_bytes)
+            status = replace(
+                status,
+                retained_bytes=status.retained_bytes - needed_bytes,
+                copying_bytes=copying_bytes,
+                deleting_bytes=status.deleting_bytes + needed_bytes - copying_bytes,
+            )
+        self.status = status

@@ -1,0 +1,50 @@
+"""A user's whole day on a short disk. Only directories have one, so it is not in the table."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+from tests.combinations.day.access import UsersWithTls
+from tests.combinations.day.clients.base import TIMEOUT_S
+from tests.combinations.day.scenario import live
+from tests.combinations.day.table import CHOICES, name_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+USUAL = {choice: next(iter(values)) for choice, values in CHOICES.items()} | {
+    "access": "short_disk"
+}
+CASES = [
+    USUAL | {"client": "kafka", "service": "workers", "logs": "split", "backup": "place"},
+    USUAL | {"client": "blocking", "topic": "compacted_partitions"},
+    USUAL | {"client": "cli", "topic": "retention", "service": "three", "store": "quorum"},
+]
+
+
+class ShortDisk(UsersWithTls):
+    def prepare(self, day):
+        super().prepare(day)
+        folder = str(Path(__file__).with_name("short_disk"))
+        day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
+
+    def check(self, day):
+        super().check(day)
+        deadline = time.monotonic() + TIMEOUT_S
+        while not any(
+            Path(disk["directory"], "freeing-reserve").exists()
+            for disk in day.shell.json("status")["disks"]
+        ):
+            assert time.monotonic() < deadline
+
+
+@pytest.fixture(autouse=True)
+def _with_short_disk(monkeypatch):
+    monkeypatch.setitem(CHOICES["access"], "short_disk", ShortDisk)
+
+
+@pytest.mark.parametrize("case", CASES, ids=name_of)
+def test_day(day):
+    live(day)
