@@ -42,6 +42,7 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     PchannelRecord,
     TopicDefaults,
+    VchannelRecord,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
@@ -65,6 +66,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "sstamp": partial(stream_records.decode, type_=StampRecord, where="record"),
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "pchannel": partial(stream_records.decode, type_=PchannelRecord, where="record"),
+    "vchannel": partial(stream_records.decode, type_=VchannelRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),

@@ -12,11 +12,11 @@ from tests.unit.kafka.distant_kit import GroupMember, a_distant_service, first_p
 from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.share_kit import Sharer
 
-from woodpecker.kafka import coordinator
+from woodpecker.kafka import coordinator, dispatch
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.kafka.wire.groups_api import LeaveGroupRequest
+from woodpecker.kafka.wire.groups_api import HeartbeatRequest, LeaveGroupRequest
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -61,8 +61,11 @@ async def test_no_reply_precedes_its_record_and_the_wait_ends_no_session(monkeyp
     async with a_service() as service:
         a, b, c = await classic_group(service, 3)
         monkeypatch.setattr(LedGroupLog, "record", stalled)
-        calls = [asyncio.ensure_future(one) for one in (leave(a), beat(b))]
-        await asyncio.sleep(1)
+        # Without a task, this heartbeat would come before the departure and not share its step.
+        with monkeypatch.context() as patch:
+            patch.delitem(dispatch._AT_ONCE, HeartbeatRequest)
+            calls = [asyncio.ensure_future(one) for one in (leave(a), beat(b))]
+            await asyncio.sleep(1)
         calls.append(asyncio.ensure_future(beat(c)))
         await asyncio.sleep(10)
         assert not any(one.done() for one in calls)
