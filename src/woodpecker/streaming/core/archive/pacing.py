@@ -17,7 +17,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 GENTLE_SHARE = 0.1
 IDLE_SHARE = 0.8  # the least while no producer is active
-LONGEST_STEP_MS = 4.0
+LONGEST_STEP_MS, LONGEST_QUEUED_STEP_MS = 4.0, 20.0
 FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
 MOST_MERGES = 4  # the objects that a node merges at once
 MERGE_READS = 8  # in flight for each of them
@@ -72,6 +72,16 @@ def allowance(
         share = min(share, 1 - allowance(Work.COPYING, debts, settings, has_producers=True).share)
     step_ms = LONGEST_STEP_MS * max(share - GENTLE_SHARE, 0.0) / (1 - 2 * GENTLE_SHARE)
     return Allowance(share if has_producers else max(share, IDLE_SHARE), step_ms)
+
+
+def step_after(allowed: Allowance, queued_ms: float) -> float:
+    """Return the length of a step for which a task has waited this long in the scheduler.
+
+    A task gets one step in each iteration of a full loop, so its steps must grow with those to add
+    up to its share.
+    """
+    wanted_ms = queued_ms * max(allowed.share - GENTLE_SHARE, 0.0)
+    return max(allowed.step_ms, min(wanted_ms, LONGEST_QUEUED_STEP_MS))
 
 
 def most_uploads(settings: StreamSettings) -> int:
