@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 import zipfile
@@ -39,6 +40,13 @@ def test_a_wheel_holds_the_manual(tmp_path: Path) -> None:
         "woodpecker",
         "woodpecker_wal",
     }
+    zipfile.ZipFile(wheel).extractall(site := tmp_path / "site")
+    printed = subprocess.check_output(
+        [sys.executable, "-m", "woodpecker", "docs", "-o", "json"], cwd=site, text=True
+    )
+    paths = {page["page"]: Path(page["path"]) for page in json.loads(printed)}
+    assert all(path.is_relative_to(site) for path in paths.values())
+    assert paths["changelog"].read_bytes() == (ROOT / "CHANGELOG.md").read_bytes()
 
 
 def test_programs_import_nothing_for_tests() -> None:

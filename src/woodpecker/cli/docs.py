@@ -17,6 +17,7 @@ from woodpecker.errors import NotFound
 _PACKAGE = Path(woodpecker.__file__).parent
 # pyproject.toml puts docs/ here in a wheel; in a clone the pages lie beside src
 DIRECTORIES = (_PACKAGE / "manual", _PACKAGE.parents[1] / "docs")
+_CHANGELOG_IN_WHEEL = "woodpecker_wal-*.dist-info/extra_metadata/CHANGELOG.md"
 # Messages of earlier releases and users' notes still have the old names.
 RENAMED = {"reference": "python"}
 
@@ -38,9 +39,12 @@ def docs(
     if directory is None:
         raise NotFound(f"this installation of Woodpecker has no manual at {DIRECTORIES[0]}")
     pages = {path.stem: path for path in sorted(directory.glob("*/*.md"))}
+    changelogs = (*_PACKAGE.parent.glob(_CHANGELOG_IN_WHEEL), directory.parent / "CHANGELOG.md")
+    if changelog := next(filter(Path.exists, changelogs), None):
+        pages["changelog"] = changelog
     if page:
         # Earlier releases name pages by paths such as docs/NAME.md.
-        name = Path(page).name.removesuffix(".md")
+        name = Path(page).name.lower().removesuffix(".md")
         name = RENAMED.get(name, name)
         if name not in pages:
             raise NotFound(f"the manual has no page {page!r}; it has {', '.join(pages)}")
@@ -49,13 +53,17 @@ def docs(
     if session.is_json:
         print_json([_describe(path) for path in pages.values()])
         return
-    rows = [(name, path.parent.name, _headings(path, "#")[0]) for name, path in pages.items()]
+    rows = [(name, _part(path), _headings(path, "#")[0]) for name, path in pages.items()]
     print_table(("page", "part", "title"), rows)
     print(f"\nPrint a page with `woodpecker docs PAGE`. The files are in {directory}")
 
 
+def _part(path: Path) -> str:
+    return "guides" if path.parent.name == "guides" else "reference"
+
+
 def _describe(path: Path) -> dict[str, str | list[str]]:
-    return {"page": path.stem, "sections": _headings(path, "##"), "path": str(path)}
+    return {"page": path.stem.lower(), "sections": _headings(path, "##"), "path": str(path)}
 
 
 def _headings(path: Path, level: str) -> list[str]:
