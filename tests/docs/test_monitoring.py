@@ -82,6 +82,16 @@ def test_the_page_states_the_bound_on_series() -> None:
     assert f"{families} × (N + 1) series in each process, which is {most:,}" in text_of(PAGE)  # noqa: RUF001  the page's sign
 
 
+def test_the_findings_that_the_guide_to_slowness_names_exist() -> None:
+    rows = re.findall(r"^\| (`.+`) \|", text_of("docs/guides/slow.md"), re.MULTILINE)
+    folders = ("server/console", "streaming/node/upkeep")
+    files = (file for one in folders for file in (pages.ROOT / "src/woodpecker" / one).glob("*.py"))
+    source = "".join(file.read_text(encoding="utf-8") for file in files)
+    signs = re.findall("`(.+?)`", " ".join(rows))
+    assert len(signs) > 5
+    assert [sign for sign in signs if sign not in source] == []
+
+
 def test_the_program(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = set(REGISTRY._collector_to_names)
     try:

@@ -46,6 +46,16 @@ class Wire:
         answer = await self.ask(produce_request(topic, BATCH, index=index))
         assert not answer.responses[0].partition_responses[0].error_code, answer
 
+    async def repeat(self, request, in_flight):
+        """Keep sending a request whose responses all have one size, without decoding them."""
+        api = API_OF[type(request)]
+        await self.send(request)
+        size = len(await self._read(int.from_bytes(await self._read(4))))
+        frames = write_request(api.key, api.usual, 1, "load", request) * in_flight
+        while True:
+            await self._loop.sock_sendall(self._sock, frames)
+            await self._read((4 + size) * in_flight)
+
     async def _read(self, size):
         rest = whole = memoryview(bytearray(size))
         while rest:

@@ -1,4 +1,4 @@
-"""`status` and the console say why a limit on the cost is not kept, and a metric has the cost."""
+"""`status` and the console name a slow bucket and an exceeded limit, and a metric has the cost."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from dataclasses import replace
 import pytest
 
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.members import NAMES, member_on, send_steadily
+from woodpecker.bench.distant.members import NAMES, member_on, send_steadily, three_members
 from woodpecker.bench.distant.model import run_model
 from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -83,3 +84,32 @@ def test_a_limit_that_is_kept_needs_nobody_and_the_metrics_add_up_to_the_bill():
         if family.name == "woodpecker_stream_cost_per_month"
     ]
     assert sum(costs) == pytest.approx(state.bill.total, rel=0.1)
+
+
+@pytest.mark.deep
+def test_a_bucket_is_called_slow_only_while_it_is():
+    async def run(bucket):
+        async def after(put_ms, messages):
+            bucket.distance = Distance(put_ms=put_ms, sigma=0)
+            for _ in range(messages):
+                await asyncio.gather(producer.send(b"paid"), asyncio.sleep(1))
+            await asyncio.sleep(2)
+            return await ask_coordinator(client.environment, DescribeCluster(), "ask")
+
+        async with (
+            three_members(bucket, DEFAULTS) as client,
+            (await client.create_channel("orders")).producer() as producer,
+        ):
+            # A producer's first message also opens its session, which is a second write.
+            await after(60, 1)
+            await asyncio.sleep(15)
+            assert texts(await after(900, 1)) == [], "one slow write says nothing"
+            state = await after(900, 12)
+            [text] = texts(state)
+            assert "bucket are slow, so producers wait about 0.9 s" in text
+            full = replace(state.nodes[0], overload=Overload(wait_ms=200, kind="commit", percent=9))
+            [text] = texts(replace(state, nodes=[full, *state.nodes[1:]]))
+            assert "CPU time" in text
+            assert texts(await after(60, 12)) == []
+
+    run_model(run, Distance(put_ms=60, seed=1))

@@ -11,7 +11,7 @@ from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.server.console.health_notices import health_notices
-from woodpecker.server.console.overload_notices import overload_notices
+from woodpecker.server.console.overload_notices import overload_notices, slow_bucket_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.disks import capacity_of, disks_of
@@ -54,6 +54,7 @@ def needs_of(
         Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
     ]
     found += overload_notices(state, NOTICE)
+    found += slow_bucket_notices(state, NOTICE)
     found += cost_notices(state, NOTICE)
     found += producer_notices(state, NOTICE)
     kinds = {kind for part in parts for kind in part.kinds}

@@ -87,7 +87,7 @@ def short_of_memory(nodes: Sequence[NodeInfo]) -> Iterator[Need]:
                 level=NOTICE,
                 text=f"Member {node.node} is short of memory, and {who} for it. If this lasts, "
                 "give it more memory or add a member.",
-                command="woodpecker docs members",
+                command="woodpecker docs slow",
             )
 
 

@@ -1,4 +1,4 @@
-"""Names the processes that are full, what fills them, and what would help. Pure."""
+"""Names a slow bucket or the processes that are full, and what would help. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from woodpecker.runtime.scheduler import Kind
 from woodpecker.server.console.answers import Need
 from woodpecker.streaming.requests import ClusterState
 
-MANUAL = "woodpecker docs members"
+MANUAL = "woodpecker docs slow"
+# This is several times what a healthy bucket in the cloud takes for a full block.
+SLOW_PUT_MS = 500
 _NEW_CLIENTS = "new connections", "If that lasts, find the clients that keep reconnecting"
 _POLLING = "consumers' requests", "Raise their fetch.max.wait.ms or fetch.min.bytes"
 # For each kind of work: what to call it, and what clients can do about it.
@@ -41,3 +43,15 @@ def overload_notices(state: ClusterState, level: str) -> list[Need]:
             )
             notices.append(Need(level=level, text=text, command=MANUAL))
     return notices
+
+
+def slow_bucket_notices(state: ClusterState, level: str) -> list[Need]:
+    """Return a notice if PUTs take long, unless a full process may be late to see their answers."""
+    put_ms = 0.0 if state.bill is None else state.bill.put_ms
+    if put_ms < SLOW_PUT_MS or any(node.is_alive and node.overload for node in state.nodes):
+        return []
+    text = (
+        f"Writes to the bucket are slow, so producers wait about {put_ms / 1000:.1f} s for each. "
+        "Check the bucket, and whether a member's network or core is full."
+    )
+    return [Need(level=level, text=text, command=MANUAL)]

@@ -14,7 +14,14 @@ from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.cluster.bill import Bill, Pacing, share, spacing_ms, usual_cycle_ms
+from woodpecker.streaming.core.cluster.bill import (
+    Bill,
+    Pacing,
+    share,
+    spacing_ms,
+    usual_cycle_ms,
+    usual_put_ms,
+)
 from woodpecker.streaming.core.cluster.put_budget import Spacing, cost_of
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.settings import StreamSettings
@@ -31,11 +38,12 @@ _log = logging.getLogger("woodpecker.streaming")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Sample:
-    """The totals since the node started."""
+    """The totals since the node started, and the time of each log's last PUT, if that is new."""
 
     at_ms: float
     dollars: float
     blocks: Counter[str]
+    puts_ms: list[float]
 
 
 class Billing:
@@ -129,14 +137,18 @@ class Billing:
             self.apply()
 
     def _sample(self, dollars: float) -> None:
+        puts_ms = []
         for name, owner in self._owners.items():
             if owner.leader is not None:
                 pacer = pacer_of(owner.leader.writer)
                 if pacer.writes_objects:
                     self._blocks[name] += pacer.blocks - self._counted.get(pacer, 0)
                 self._counted[pacer] = pacer.blocks
-        now_ms = self._runtime.monotonic_ms()
-        self._samples.append(_Sample(at_ms=now_ms, dollars=dollars, blocks=self._blocks.copy()))
+                if pacer.last_put_ms:
+                    puts_ms.append(pacer.last_put_ms)
+                    pacer.last_put_ms = 0.0
+        now_ms, blocks = self._runtime.monotonic_ms(), self._blocks.copy()
+        self._samples.append(_Sample(at_ms=now_ms, dollars=dollars, blocks=blocks, puts_ms=puts_ms))
 
     def _measure(self, first: _Sample, last: _Sample) -> None:
         per_month = MONTH_S * 1000 / (last.at_ms - first.at_ms)
@@ -158,4 +170,5 @@ class Billing:
             cycle_ms=cycle_ms,
             interval_ms=max(spaced, default=0),
             saved=sum(cost_of(cycle_ms) - cost_of(one) for one in spaced if 0 < cycle_ms < one),
+            put_ms=usual_put_ms([ms for sample in self._samples for ms in sample.puts_ms]),
         )

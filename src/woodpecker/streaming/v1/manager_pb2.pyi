@@ -53,7 +53,7 @@ class Interval(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., interval_ms: _Optional[int] = ...) -> None: ...
 
 class Bill(_message.Message):
-    __slots__ = ("blocks", "other", "limit", "pchannels", "cycle_ms", "interval_ms", "saved")
+    __slots__ = ("blocks", "other", "limit", "pchannels", "cycle_ms", "interval_ms", "saved", "put_ms")
     BLOCKS_FIELD_NUMBER: _ClassVar[int]
     OTHER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class Bill(_message.Message):
     CYCLE_MS_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
     SAVED_FIELD_NUMBER: _ClassVar[int]
+    PUT_MS_FIELD_NUMBER: _ClassVar[int]
     blocks: _containers.RepeatedScalarFieldContainer[float]
     other: float
     limit: int
@@ -68,7 +69,8 @@ class Bill(_message.Message):
     cycle_ms: float
     interval_ms: int
     saved: float
-    def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ..., pchannels: _Optional[_Iterable[str]] = ..., cycle_ms: _Optional[float] = ..., interval_ms: _Optional[int] = ..., saved: _Optional[float] = ...) -> None: ...
+    put_ms: float
+    def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ..., pchannels: _Optional[_Iterable[str]] = ..., cycle_ms: _Optional[float] = ..., interval_ms: _Optional[int] = ..., saved: _Optional[float] = ..., put_ms: _Optional[float] = ...) -> None: ...
 
 class Pacing(_message.Message):
     __slots__ = ("linger_ms", "max_cost_per_month")

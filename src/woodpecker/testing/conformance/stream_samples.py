@@ -220,6 +220,7 @@ BILL = Bill(
     cycle_ms=72.5,
     interval_ms=145,
     saved=9.5,
+    put_ms=60.5,
 )
 PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 HELD = HeldProducer(

@@ -30,6 +30,7 @@ class Bill:
         cycle_ms: the time between the blocks of a log at full speed, or 0 if none is written.
         interval_ms: the longest interval of ``put_budget.py`` that is applied, or 0.
         saved: how much more the logs with such an interval would cost at full speed.
+        put_ms: the usual time of the latest PUTs, on the slowest node, or 0 if there were too few.
     """
 
     blocks: Sequence[float] = ()
@@ -39,6 +40,7 @@ class Bill:
     cycle_ms: float = 0.0
     interval_ms: int = 0
     saved: float = 0.0
+    put_ms: float = 0.0
 
     @property
     def total(self) -> float:
@@ -67,6 +69,7 @@ def combined(bills: Iterable[Bill | None]) -> Bill | None:
         cycle_ms=usual_cycle_ms(bill.cycle_ms for bill in found),
         interval_ms=max(bill.interval_ms for bill in found),
         saved=sum(bill.saved for bill in found),
+        put_ms=max(bill.put_ms for bill in found),
     )
 
 
@@ -74,6 +77,11 @@ def usual_cycle_ms(cycles_ms: Iterable[float]) -> float:
     """Return the median of the known cycles, so that one slow log does not slow the others."""
     known = sorted(filter(None, cycles_ms))
     return known[(len(known) - 1) // 2] if known else 0.0
+
+
+def usual_put_ms(times_ms: Sequence[float]) -> float:
+    """Return the median of recent PUTs, or 0 for a single one, which says little about a bucket."""
+    return usual_cycle_ms(times_ms) if len(times_ms) > 1 else 0.0
 
 
 def share(limit: float, other: float, rivals: Sequence[float]) -> float:
