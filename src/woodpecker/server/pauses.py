@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 
 from woodpecker.host.allocator import heap_trimmer
 from woodpecker.host.garbage import GARBAGE
@@ -16,6 +17,9 @@ YOUNG_MS = 250.0
 # A full collection follows after this many times the duration of the last, within these bounds.
 FULL_FACTOR = 10_000
 FULL_LEAST_MS, FULL_MOST_MS = 120_000.0, 3_600_000.0
+# Collecting a heap of this many more blocks than at the start takes about a quarter of a second.
+# Thousands of connections make one without any garbage, so it is collected only if it keeps growing.
+LARGE_HEAP_BLOCKS, HEAP_GROWTH = 800_000, 1.5
 # This much known garbage is collected early, after the requests that still use it have ended.
 MUCH_GARBAGE_BYTES, GARBAGE_WAIT_MS = 50_000_000, 10_000.0
 
@@ -26,6 +30,22 @@ async def measure_loop_lag(runtime: Runtime, observer: Observer) -> None:
         due_ms = runtime.monotonic_ms() + PROBE_MS
         await runtime.sleep_ms(PROBE_MS)
         observer.observe(Histogram.EVENT_LOOP_LAG, max(0.0, runtime.monotonic_ms() - due_ms))
+
+
+class LargeHeap:
+    """Decides whether a full collection that is due is worth its pause."""
+
+    def __init__(self, start_blocks: int) -> None:
+        self._large_blocks = start_blocks + LARGE_HEAP_BLOCKS
+        self._least_blocks: int | None = None  # since the heap became large, or was collected
+
+    def is_worth_collecting(self, blocks: int) -> bool:
+        """Return True unless the heap is large and has grown little since earlier calls."""
+        self._least_blocks = min(blocks, self._least_blocks or blocks)
+        if self._large_blocks <= blocks < HEAP_GROWTH * self._least_blocks:
+            return False
+        self._least_blocks = None
+        return True
 
 
 async def collect_garbage(runtime: Runtime) -> None:
@@ -39,7 +59,7 @@ async def collect_garbage(runtime: Runtime) -> None:
     early_due_ms: float | None = None
     # A server has just collected what its start left behind.
     GARBAGE.size_bytes = 0
-    trim_heap = heap_trimmer(available_bytes())
+    trim_heap, heap = heap_trimmer(available_bytes()), LargeHeap(sys.getallocatedblocks())
     while True:
         await runtime.sleep_ms(YOUNG_MS)
         trim_heap()
@@ -54,6 +74,8 @@ async def collect_garbage(runtime: Runtime) -> None:
             gc.freeze()
         elif begun_ms < full_due_ms:
             gc.collect(1)
+        elif not heap.is_worth_collecting(sys.getallocatedblocks()):
+            full_due_ms = begun_ms + FULL_LEAST_MS
         else:
             gc.collect()
             interval_ms = FULL_FACTOR * (runtime.monotonic_ms() - begun_ms)

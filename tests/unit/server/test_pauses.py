@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import weakref
 
 import pytest
@@ -53,3 +54,27 @@ async def test_young_cycles_are_freed_at_once_and_old_ones_within_minutes():
     await runtime.sleep_ms(pauses.FULL_LEAST_MS)
     assert old() is None
     await cancel_and_wait(collecting)
+
+
+@pytest.mark.usefixtures("_no_automatic_collections")
+@on_virtual_time
+async def test_a_large_heap_is_collected_only_once_it_has_grown_further(monkeypatch):
+    monkeypatch.setattr(pauses, "LARGE_HEAP_BLOCKS", 10_000)
+    runtime, kept = VirtualRuntime(), Cycle()
+    collecting, old = runtime.spawn(pauses.collect_garbage(runtime), "collect"), weakref.ref(kept)
+    await asyncio.sleep(1)
+    del kept
+    heap = [object() for _ in range(50_000)]
+    await runtime.sleep_ms(3 * pauses.FULL_LEAST_MS)
+    assert old() is not None
+    heap += [object() for _ in range(sys.getallocatedblocks())]
+    await runtime.sleep_ms(pauses.FULL_LEAST_MS + 1000)
+    assert old() is None
+    await cancel_and_wait(collecting)
+
+
+def test_the_growth_of_a_large_heap_counts_from_its_smallest_size():
+    heap, large = pauses.LargeHeap(0), pauses.LARGE_HEAP_BLOCKS
+    sizes = [0.9, 4, 5, 2, 2.9, 3, 3, 4.4, 4.5, 0.5]
+    collected = [size for size in sizes if heap.is_worth_collecting(int(size * large))]
+    assert collected == [0.9, 3, 4.5, 0.5]
