@@ -6,6 +6,7 @@ import asyncio
 import os
 import select
 import socket
+import struct
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
@@ -41,6 +42,14 @@ def keep_alive(sock: socket.socket, *, after_s: int, dead_ms: int) -> None:
         for name, value in options.items():
             if hasattr(socket, name):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def reset_on_close(sock: socket.socket) -> None:
+    """Make closing reset the connection, as the system does with one that nobody has accepted."""
+    linger = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
+    # The peer may have disconnected already.
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
 def has_hung_up(sock: socket.socket) -> bool:

@@ -10,7 +10,7 @@ import socket
 from collections import deque
 from typing import NamedTuple
 
-from woodpecker.host.sockets import hung_up_among
+from woodpecker.host.sockets import hung_up_among, reset_on_close
 
 # Once the oldest has waited this long, the newest goes first, whose client is surely still there.
 IN_ORDER_MS, SWEEP_MS = 7_000, 1_000
@@ -50,9 +50,11 @@ class Arrivals:
         return line.pop() if line else None
 
     def close(self) -> None:
-        """Close all connections."""
+        """Reset all connections. franz-go tries again after that, but not after an orderly end."""
         while self._line:
-            self._line.pop().sock.close()
+            sock = self._line.pop().sock
+            reset_on_close(sock)
+            sock.close()
 
     def _drop_abandoned(self) -> None:
         line = self._line

@@ -104,6 +104,15 @@ async def test_nobody_is_admitted_while_the_handshakes_are_behind():
         await until(lambda: transports)
 
 
+async def test_connections_that_wait_are_reset_when_the_port_refuses():
+    async with accepting(is_behind=lambda _: True) as (acceptor, _, connect):
+        client = connect()
+        await until(lambda: acceptor.arrivals)
+        acceptor.refuse()
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+
+
 @pytest.fixture
 def line():
     """Return a line, and a function that adds a connection and returns its client's socket."""
