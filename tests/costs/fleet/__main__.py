@@ -16,6 +16,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
+from tests.costs.memory.limit import Limit
 from tests.integration.released_kit import ROOT, released_env
 from tests.kafka.conftest import CACHE, built_by_go, built_by_javac
 from tests.processes import clean_env
@@ -64,6 +65,7 @@ def parse():
     add("--store", choices=("bucket", "disk"))
     add("--no-check", action="store_true", help="do not read and compare the messages afterwards")
     add("--up-flag", action="append", default=[], metavar="=--FLAG=VALUE", help="for the server")
+    add("--cores", type=float, help="limit the servers, so that costly clients can overload them")
     add("--json", type=Path, metavar="FILE", help="save the run, which `bench plot` can draw")
     half_mb = available_bytes() // 2 >> 20
     add("--memory-mb", type=int, default=half_mb, help="of the bucket; the rest goes to a file")
@@ -109,6 +111,13 @@ def main():
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())
         program, guest = programs(given.clients)
+        wrapper = []
+        if given.cores:
+            limit = Limit(cores=given.cores)
+            if limit.group is None:
+                return "--cores needs a cgroup: run this as root on Linux"
+            stack.callback(lambda: asyncio.run(limit.remove()))
+            wrapper = limit.around([])
         plan = FleetPlan(
             fleet=fleet,
             program=program,
@@ -118,6 +127,7 @@ def main():
             has_check=not given.no_check,
             checkouts=[] if given.only_peer else [checkout],
             up_flags=given.up_flag,
+            wrapper=wrapper,
         )
         url = folder if is_on_disk else stack.enter_context(cheap_bucket(memory_mb=given.memory_mb))
         os.environ.clear()

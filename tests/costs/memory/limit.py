@@ -1,4 +1,4 @@
-"""A real limit on the memory of a server and its children, and their peak."""
+"""A real limit on the memory or CPU time of a server and its children, and their peak memory."""
 
 from __future__ import annotations
 
@@ -9,8 +9,17 @@ from pathlib import Path
 
 import psutil
 
-# For each version of cgroups: its controllers in /proc/self/cgroup, and the file with the limit.
-VERSIONS = {"memory": "memory.limit_in_bytes", "": "memory.max"}
+# A short period resembles a slow core, whereas the usual 100 ms would cause pauses.
+PERIOD_US = 10_000
+
+
+def _files(limit_bytes, cores):
+    """Return the files with the limit, by their controller. Version 2 of cgroups names none."""
+    if cores is None:
+        return {"memory": {"memory.limit_in_bytes": limit_bytes}, "": {"memory.max": limit_bytes}}
+    quota_us = round(cores * PERIOD_US)
+    first = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota_us}
+    return {"cpu": first, "cpu,cpuacct": first, "": {"cpu.max": f"{quota_us} {PERIOD_US}"}}
 
 
 class Limit:
@@ -21,17 +30,18 @@ class Limit:
         peak_bytes: the most memory that was seen, apart from files that the kernel can drop.
     """
 
-    def __init__(self, limit_bytes, name="member"):
-        self.group, self.peak_bytes = None, 0
+    def __init__(self, limit_bytes=None, name="member", *, cores=None):
+        self.group, self.peak_bytes, files = None, 0, _files(limit_bytes, cores)
         for line in Path("/proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
             parent = Path("/sys/fs/cgroup", controllers, path.lstrip("/"))
-            if self.group or controllers not in VERSIONS or not (parent / "cgroup.procs").exists():
+            if self.group or controllers not in files or not (parent / "cgroup.procs").exists():
                 continue
             self.group = parent / f"woodpecker-{os.getpid()}-{name}"
             try:
                 self.group.mkdir()
-                (self.group / VERSIONS[controllers]).write_text(str(limit_bytes))
+                for file, value in files[controllers].items():
+                    (self.group / file).write_text(str(value))
             except OSError:
                 with suppress(OSError):
                     self.group.rmdir()

@@ -130,6 +130,7 @@ class FleetPlan:
         guest: a command that plays a few of them instead, because its clients are costly.
         checkouts: the source trees whose servers are measured in turn. None is this one.
         up_flags: further arguments of ``woodpecker up``.
+        wrapper: a command through which each server runs, for example to limit its CPU time.
     """
 
     fleet: Fleet
@@ -140,6 +141,7 @@ class FleetPlan:
     has_check: bool = True
     checkouts: Sequence[Path | None] = (None,)
     up_flags: Sequence[str] = ()
+    wrapper: Sequence[str] = ()
 
     @property
     def is_native(self) -> bool:

@@ -124,7 +124,8 @@ async def woodpecker(
                 flags |= {"advertise": HOST, "name": f"member-{number}"}
             if plan.is_quorum:
                 flags |= {"dir": str(folder / str(number)), "journal-port": str(free_port())}
-            await servers.start([*command, "up", *as_arguments(flags), *plan.up_flags], port)
+            argv = [*plan.wrapper, *command, "up", *as_arguments(flags), *plan.up_flags]
+            await servers.start(argv, port)
         await asyncio.sleep(SETTLE_S if count > 1 else 0)
         if plan.is_quorum:
             await _output_of(command, "cluster", "mode", "quorum", "--yes")
