@@ -21,11 +21,12 @@ from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
 from woodpecker.kafka.request_costs import (
     AT_ONCE_US,
-    BATCH_US,
-    PRODUCED_SHIFT,
     REQUEST_US,
+    TURN_US,
     cost_us,
     kind_of,
+    next_turn,
+    produced_us,
 )
 from woodpecker.kafka.request_memory import RequestMemory
 from woodpecker.kafka.request_shares import OWN_BYTES, Held, RequestShares
@@ -47,8 +48,6 @@ HELD_MAX_BYTES = 48 << 20
 # Requests other than Produce can have large responses, so they count as so large that only this many
 # fit. Reading also pauses when this many requests of any kind have not started.
 HELD_MAX_COUNT = 1000
-# A turn starts about 60 small Produce requests.
-TURN_US = 2_000
 # A connection that waits for its turn is read until it holds this much, which spares most of them
 # the system calls to pause and resume.
 READ_AHEAD_BYTES = 128 << 10
@@ -355,7 +354,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     break
                 scheduler.charge(kind_of(call, session), cost_us(call, session), self._account)
             else:
-                left_us -= BATCH_US * len(call.batches) + (call.size >> PRODUCED_SHIFT)
+                left_us -= produced_us(call)
                 if producing.start(call):
                     continue
                 scheduler.charge(Kind.PRODUCE, REQUEST_US)
@@ -415,9 +414,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if self._handler is not None:
                 self.session.empty_answer.hurry()
             elif self._is_writable and not self._is_in_line:
-                self._is_in_line, call = True, waiting[0] if waiting else None
-                kind = kind_of(call, self.session) if type(call) is Call else Kind.PRODUCE
-                self._shared.scheduler.join(kind, self._take_turn, self._account)
+                self._is_in_line = True
+                kind, turn_us = next_turn(waiting, self.session)
+                self._shared.scheduler.join(kind, self._take_turn, self._account, turn_us)
             self._regulate_reading()
         elif self._is_in_line or not self._is_reading or self._held > OWN_BYTES:
             self._regulate_reading()

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from woodpecker.kafka.frame_reader import Call
+from woodpecker.kafka.produce_calls import ProduceCall
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.runtime.scheduler import Kind
 
 REQUEST_US = 150  # of a small request that needs a task
 AT_ONCE_US = 80  # of one that does not
 BATCH_US = 25
+# A turn starts about 60 small Produce requests.
+TURN_US = 2_000
 # Shifts that turn a size into microseconds. Other requests have many more fields than Produce.
 PRODUCED_SHIFT, FETCHED_SHIFT, DECODED_SHIFT = 8, 10, 3
 
@@ -32,6 +37,25 @@ def kind_of(call: Call, session: KafkaConnectionState) -> Kind:
     if kind is Kind.FOLLOW and (session.pace.is_behind or session.responses.is_starved):
         return Kind.CATCH_UP
     return kind
+
+
+def next_turn(
+    waiting: Sequence[Call | ProduceCall], session: KafkaConnectionState
+) -> tuple[Kind, int]:
+    """Return the queue of a connection's next turn, and the cost of the batches that it would start."""
+    if waiting and isinstance(first := waiting[0], Call):
+        return kind_of(first, session), 0
+    turn_us = 0
+    for call in waiting:
+        if isinstance(call, Call) or turn_us >= TURN_US:
+            break
+        turn_us += produced_us(call)
+    return Kind.PRODUCE, turn_us
+
+
+def produced_us(call: ProduceCall) -> int:
+    """Return the cost of a Produce request that needs no task."""
+    return BATCH_US * len(call.batches) + (call.size >> PRODUCED_SHIFT)
 
 
 def cost_us(call: Call, session: KafkaConnectionState) -> int:

@@ -73,7 +73,7 @@ class Account:
     """Remembers a client's last turn, so that the clients of a queue get equal time.
 
     This is weighted fair queueing: the turn that would end first if all ran side by side goes next.
-    It is taken to be as long as the last one.
+    It is taken to be at least as long as the last one.
     """
 
     __slots__ = ("cost_us", "kind", "start_us")
@@ -152,16 +152,23 @@ class Scheduler:
             self._run_soon()
             self.has_room = self._spent_us < ITERATION_US + self._burst_us
 
-    def join(self, kind: Kind, start: Callable[[], None], account: Account | None = None) -> None:
-        """Call ``start`` in its turn, but not before this returns. It must ``charge`` its work."""
+    def join(
+        self, kind: Kind, start: Callable[[], None], account: Account | None = None,
+        cost_us: int = 0,
+    ) -> None:  # fmt: skip
+        """Call ``start`` in its turn, but not before this returns. It must ``charge`` its work.
+
+        Give the cost if it is known. Otherwise a crowd of heavy newcomers delays the light clients.
+        """
         queue = self.queues[kind]
         if not queue.turns:
             # A kind cannot save up the time that it did not need.
             queue.used_us = max(queue.used_us, self._least_us)
             self._waiting.append(queue)
-        start_us, cost_us = queue.round_us, 0
+        start_us = queue.round_us
         if account is not None and account.kind is kind:
-            start_us, cost_us = max(start_us, account.start_us + account.cost_us), account.cost_us
+            start_us = max(start_us, account.start_us + account.cost_us)
+            cost_us = max(cost_us, account.cost_us)
         now_s = asyncio.get_running_loop().time()
         heappush(queue.turns, (start_us + cost_us, next(self._numbers), now_s, start_us, start))
         self.has_room = False
@@ -179,7 +186,7 @@ class Scheduler:
                 self.charge(kind, cost_us, account)
                 begun.set_result(None)
 
-        self.join(kind, start, account)
+        self.join(kind, start, account, cost_us)
         await begun
 
     def _run_soon(self) -> None:

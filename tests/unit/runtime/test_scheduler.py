@@ -122,6 +122,18 @@ async def test_a_light_client_waits_for_no_round_of_the_heavy_ones():
 
 
 @on_virtual_time
+async def test_a_light_client_does_not_wait_for_the_first_turns_of_heavy_newcomers():
+    scheduler = Scheduler()
+    heavy = [
+        asyncio.create_task(scheduler.turn(Kind.PRODUCE, 2_000, Account())) for _ in range(100)
+    ]
+    await asyncio.sleep(0)
+    await scheduler.turn(Kind.PRODUCE, 50, Account())
+    assert scheduler.queues[Kind.PRODUCE].work_us < 4 * ITERATION_US
+    await asyncio.gather(*heavy)
+
+
+@on_virtual_time
 async def test_a_stream_of_new_clients_does_not_starve_an_old_one():
     busy = Busy(scheduler := Scheduler())
 
