@@ -141,6 +141,8 @@ def addresses_of(site: Site) -> list[Address]:
 def _tls(ca: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(ca)
+    # Some systems prefer P-384, whose handshake takes three times as long and hides all other costs.
+    context.set_ecdh_curve("prime256v1")
     return context
 
 
