@@ -143,11 +143,11 @@ groups:
         annotations:
           summary: "Archiving of log {{ $labels.pchannel }} is more than 15 minutes late"
       - alert: WoodpeckerProducersAreSlowed
-        expr: max by (job, pchannel) (woodpecker_stream_slowed_channels) > 0
+        expr: max by (job, pchannel) (woodpecker_stream_slowed_channels > 0 or woodpecker_stream_disk_slowed_channels > 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The heaviest producers of log {{ $labels.pchannel }} are slowed, because archiving cannot keep up"
+          summary: "The heaviest producers of log {{ $labels.pchannel }} are slowed, because archiving cannot keep up or a disk is nearly full"
       # A healthy backlog comes and goes, so these two compare its lowest points.
       - alert: WoodpeckerMergingFallsBehind
         expr: |

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 from msgspec import structs
 from tests.simulation.small_disk import LEAST_DISK_BYTES, MB, Topic, play, run, without_stalls
 from tests.tiers import first_in_ci, in_ci, size
 from tests.unit.backup.kit import Address, back_up, restored
+from tests.unit.streaming.node.test_metrics import Collector
 
 import woodpecker as wp
 from woodpecker.app.backup.copying import _Copier
 from woodpecker.core import disk_space
 from woodpecker.core.ids import Kind
+from woodpecker.observability.names import Gauge
 from woodpecker.server.console.attention import needs_of
+from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.archive import expiry
 from woodpecker.streaming.core.cluster.disks import disks_of
@@ -99,6 +103,36 @@ def test_status_divides_the_space_and_warns_of_limits_that_cannot_fit():
         await machine.until_killed(topics, work)
 
     run(Kind.OBJECT, 2, LEAST_DISK_BYTES // 2, main)
+
+
+def test_a_full_disk_is_reported_as_such_until_it_has_room(caplog, monkeypatch):
+    topic, seen = Topic("a", None, 0, 40 * MB, partitions=2), Collector()
+    monkeypatch.setattr(standalone, "Member", partial(standalone.Member, observer=seen))
+
+    async def main(machine):
+        async def work(_, client, producers):
+            async def problems():
+                state = await ask_coordinator(client.environment, DescribeCluster(), "ask")
+                return [one.text for one in needs_of(state, []) if one.level == "problem"]
+
+            slowed = set()
+            async with asyncio.timeout(60):
+                while not await problems():
+                    slowed |= {key[0] for key, value in seen.gauges.items() if value}
+                    await asyncio.sleep(0.5)
+            # An autoscaler follows the other gauge, and more members would not help.
+            assert Gauge.STREAM_DISK_SLOWED_CHANNELS in slowed
+            assert Gauge.STREAM_SLOWED_CHANNELS not in slowed
+            await asyncio.sleep(20)
+            assert caplog.text.count("p0 refuses messages: no room in /disk") == 1
+            producers["a"].cancel()
+            await client.delete_channel("a")
+            await asyncio.sleep(30)
+            assert await problems() == []
+
+        await machine.until_killed([topic], work)
+
+    run(Kind.FILE, 1, LEAST_DISK_BYTES // 4, main)
 
 
 def on_a_full_disk(work):

@@ -335,7 +335,13 @@ class Gauge(Name):
         "stream_slowed_channels",
         "channels",
         ("pchannel",),
-        "channels whose producers are slowed because archiving cannot keep up or a disk is short",
+        "channels whose producers are slowed because archiving cannot keep up",
+    )
+    STREAM_DISK_SLOWED_CHANNELS = (
+        "stream_disk_slowed_channels",
+        "channels",
+        ("pchannel",),
+        "channels whose producers are slowed because a directory's disk is nearly full",
     )
     STREAM_ARCHIVE_ROUNDS = (
         "stream_archive_rounds",

@@ -140,6 +140,7 @@ FIRING = [
     ("JournalOutOfTouch", {on("a", "logstore_beat_age_ms"): between(20, 60, 40_000)}),
     ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
     ("ProducersAreSlowed", {on("a", "stream_slowed_channels", pchannel="p0"): rising(1, 0, 60)}),
+    ("ProducersAreSlowed", {on("a", "stream_slowed_channels", pchannel="p0"): always(0), on("a", "stream_disk_slowed_channels", pchannel="p0"): rising(1, 0, 60)}),
     ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
     ("MergingFallsBehind", {MERGING: rising(10**9, 0, 60)}),
     ("CompactionFallsBehind", {COMPACTING: rising(10**8, 0, 60)}),

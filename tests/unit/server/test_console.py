@@ -17,7 +17,7 @@ from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
-from woodpecker.streaming.frames import PchannelStatus
+from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 
@@ -110,6 +110,25 @@ def test_a_served_log_that_refuses_messages_is_a_problem() -> None:
     (need,) = needs_of(_state(_node("a"), pchannels=(full,)), [])
     assert need.level == "problem"
     assert "no room in /data" in need.text
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_of_the_store"),
+    [
+        ("no room for 5 bytes in /data/buffer/b98/0118-a548.seg: No space left on device", True),
+        ("no room in /data: the 100 MiB that are left on its disk are needed", True),
+        ("no room for 5 bytes in /data-buffer/b98/0118-a548.seg: No space left on device", False),
+    ],
+)
+def test_a_full_directory_is_named_with_its_remedies(reason: str, is_of_the_store: bool) -> None:
+    disk = DiskStatus(directory="/data")
+    status = PchannelStatus(pchannel="p0", term=1, state="serving", reason=reason, disk=disk)
+    full = PchannelInfo(
+        pchannel="p0", log="stream.p0", term=1, state="assigned", node="a", status=status
+    )
+    (need,) = needs_of(_state(_node("a"), pchannels=(full,)), [])
+    assert ("no room in /data. Lower a retention" in need.text) == is_of_the_store
+    assert (reason in need.text) != is_of_the_store
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from woodpecker.core.disk_space import PLANNED_SHARE, limits_fit
@@ -25,6 +26,7 @@ PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
 SIZES = "woodpecker channel list --sizes"
+MAKE_ROOM = "Lower a retention, delete a channel or enlarge the disk"
 
 
 def needs_of(
@@ -171,10 +173,13 @@ def _of_full_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """Report the first log that is served, but has had no room for a write."""
     for one in pchannels:
         if is_served(one) and one.status and one.status.reason:
+            reason, disk = one.status.reason, one.status.disk
+            # A segment's own error names a file, and none of the remedies for channels.
+            if disk and re.match(rf"no room (for .* )?in {re.escape(disk.directory)}[/:]", reason):
+                reason = f"no room in {disk.directory}. {MAKE_ROOM}"
             yield Need(
                 level=PROBLEM,
-                text=f"No message has been written to {one.pchannel} since it refused a write: "
-                f"{one.status.reason}.",
+                text=f"No message has been written to {one.pchannel} since it refused a write: {reason}.",
                 command=SIZES,
             )
             return
@@ -220,7 +225,7 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
             each = " for each channel" * (status.slowed_count > 1)
             why = f"they write faster than {one.node} can archive. For more speed, add a member or a worker"
             if status.slowed_by_disk:
-                why = "its disk is nearly full. Lower a retention, delete a channel or enlarge the disk"
+                why = f"its disk is nearly full. {MAKE_ROOM}"
             yield Need(
                 level=NOTICE,
                 text=f"Producers of {names} are slowed to {status.slowed_bytes_s / 1e6:.2f} MB/s{each} "

@@ -28,7 +28,7 @@ class DiskWatch:
         self._leader = leader
         self._unneeded = unneeded
         self._hurry = hurry
-        self._has_swept = False
+        self._has_swept = self._was_tight = False
         self._counted_ms = float("-inf")
         self._wakeup = asyncio.Event()
 
@@ -61,6 +61,10 @@ class DiskWatch:
         disk.is_written = bool(leader.counts.messages_s)
         await disk.look()
         self._refuse_if_full()
+        # Otherwise only the next message ends the report, and its channel may be gone.
+        if self._was_tight and not disk.room.is_tight:
+            leader.sequencer.refused = ""
+        self._was_tight = disk.room.is_tight
         if now_ms >= self._counted_ms + (IDLE_LOOK_MS if disk.room.is_short else COUNT_EVERY_MS):
             self._counted_ms = now_ms
             disk.count(self._unneeded())

@@ -212,6 +212,9 @@ class Counts:
 
     def show_archive(self, figures: ArchiveFigures | None, written_bytes: int) -> None:
         """Set the gauges of the archive, to zero if there are no figures."""
+        # Autoscalers follow the channels that wait for archiving, and more members do not help a full disk.
+        slowed = len(figures.slowed_topics) if figures else 0
+        by_disk = slowed if figures and figures.slowed_by_disk else 0
         for name, value in (
             (Gauge.STREAM_ARCHIVE_BYTES, figures and figures.stored_bytes),
             (Gauge.STREAM_ARCHIVE_SLICES, figures and figures.slices),
@@ -225,7 +228,8 @@ class Counts:
             (Gauge.STREAM_ARCHIVE_DAMAGED, figures and figures.damaged_slices),
             (Gauge.STREAM_ARCHIVE_MERGE_BACKLOG, figures and figures.merging.size_bytes),
             (Gauge.STREAM_ARCHIVE_COMPACTION_BACKLOG, figures and figures.compacting.size_bytes),
-            (Gauge.STREAM_SLOWED_CHANNELS, figures and len(figures.slowed_topics)),
+            (Gauge.STREAM_SLOWED_CHANNELS, slowed - by_disk),
+            (Gauge.STREAM_DISK_SLOWED_CHANNELS, by_disk),
         ):
             self._observer.gauge(name, value or 0, pchannel=self._pchannel)
         if written_bytes > self._archived:
