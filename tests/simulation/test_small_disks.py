@@ -45,6 +45,12 @@ def fill_and_remedy(remedy, filler, mode=Kind.FILE):
             if filler == "another program":
                 await asyncio.sleep(15)
                 machine.disk.others_bytes = machine.disk.free_bytes
+            elif filler == "a slower program":
+                await asyncio.sleep(15)
+                machine.disk.others_bytes = machine.disk.free_bytes - 30 * MB
+                while size_bytes := min(machine.disk.free_bytes, MB):
+                    machine.disk.others_bytes += size_bytes
+                    await asyncio.sleep(0.1)
             await asyncio.sleep(75)
             assert now() - max(kept.acked.values()) > 20
             producers["a"].cancel()
@@ -66,12 +72,14 @@ def fill_and_remedy(remedy, filler, mode=Kind.FILE):
 REMEDIES = [
     (remedy, filler, mode)
     for mode in (Kind.FILE, Kind.OBJECT, Kind.QUORUM)
-    for filler in ("itself", "another program")
+    for filler in ("itself", "another program", "a slower program")
     for remedy in ("delete", "lower")
 ]
 
 
-@pytest.mark.parametrize(("remedy", "filler", "mode"), in_ci([REMEDIES[0], REMEDIES[3]], REMEDIES))
+@pytest.mark.parametrize(
+    ("remedy", "filler", "mode"), in_ci([REMEDIES[0], REMEDIES[3], REMEDIES[5]], REMEDIES)
+)
 def test_writes_resume_within_a_minute_of_a_remedy(remedy, filler, mode):
     fill_and_remedy(remedy, filler, mode)
 
@@ -254,6 +262,11 @@ def _set_nothing_aside(monkeypatch):
     fill_and_remedy("delete", "another program")
 
 
+def _lend_at_once(monkeypatch):
+    monkeypatch.setattr(disk_space, "may_lend", lambda *_: True)
+    fill_and_remedy("lower", "a slower program")
+
+
 def _go_by_the_clock(monkeypatch):
     monkeypatch.setattr(Upkeep, "_hurry", lambda _: None)
     monkeypatch.setattr(Freeing, "_is_hurried", lambda _: False)
@@ -265,6 +278,7 @@ MUTANTS = [
     (_expire_early_when_short, "has lost"),
     (_move_nothing, "did not resume"),
     (_set_nothing_aside, "did not resume"),
+    (_lend_at_once, "did not resume"),
     (_go_by_the_clock, "stalled"),
 ]
 

@@ -22,6 +22,9 @@ space, so a short disk overrides no retention, subscription or backup.
 
 [C705] Another program can take the headroom too. A short disk therefore keeps some space in a file,
 which is given up only for work that frees space.
+
+[C740] A program that is still filling the disk would take that space as well. On a nearly exhausted
+disk, it is therefore given up only once the free space stands still, or after twenty seconds.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ PLANNED_SHARE, FITTING_SHARE = 0.7, 0.8
 # A large disk is measured again before producers could make it short at this speed.
 FASTEST_BYTES_MS = 1 << 20
 LENT_MS = 10_000.0  # for how long the space of C705 stays free after it was needed
+STILL_MS, STILL_LOOKS = 1_000.0, 20  # of C740
 SHORTEST_LOOK_MS, LONGEST_LOOK_MS = 250.0, 10_000.0
 
 
@@ -238,6 +242,15 @@ def lent_to_copies(disk: DiskSpace) -> DiskSpace:
     kept_bytes = min(disk.aside_bytes, _last_bytes(disk))
     free_bytes = disk.free_bytes + disk.aside_bytes - kept_bytes
     return replace(disk, free_bytes=free_bytes, aside_bytes=kept_bytes)
+
+
+def may_lend(disk: DiskSpace, before: DiskSpace | None) -> bool:
+    """Return whether that file may shrink now, given the disk of ``STILL_MS`` ago [C740]."""
+    if disk.free_bytes >= disk.headroom_bytes // 2:
+        return True
+    # The service's own heartbeats take a little all the time.
+    noise_bytes = disk.headroom_bytes // 1024
+    return before is not None and abs(disk.free_bytes - before.free_bytes) <= noise_bytes
 
 
 def is_exhausted(disk: DiskSpace) -> bool:

@@ -60,6 +60,17 @@ class NodeDisks:
 
     async def lend(self, storage: str, kept_bytes: int = 0) -> None:
         """Give up the space that is set aside, down to a size, for work that frees more [C705]."""
+        before = None
+        for _ in range(disk_space.STILL_LOOKS):
+            space = await self.disks.measure(storage)
+            if space is None or space.aside_bytes <= kept_bytes:
+                # Another log or process may have given up even more meanwhile.
+                kept_bytes = kept_bytes if space is None else space.aside_bytes
+                break
+            if disk_space.may_lend(space, before):
+                break
+            before = space
+            await self._runtime.sleep_ms(disk_space.STILL_MS)
         self._lent_ms[storage] = self._runtime.monotonic_ms() + disk_space.LENT_MS
         await self.disks.set_aside(storage, kept_bytes)
 
