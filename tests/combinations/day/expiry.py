@@ -77,14 +77,18 @@ def _let_a_topic_be_joined(day):
 
 
 async def _is_unjoined(store):
+    return all(one.messages == 1 for one in await slices_of_history(store))
+
+
+async def slices_of_history(store):
     for name in await store.list_logs():
         with suppress(wp.Corrupt, wp.NotFound, wp.OutOfRange):
             if name.startswith("stream."):
                 fold = await fold_of(store, await store.open_log(name))
                 for vcid, archive in fold.archives.items():
                     if fold.vchannels[vcid].name == HISTORY:
-                        return all(one.messages == 1 for one in archive.slices)
-    return True
+                        return archive.slices
+    return []
 
 
 async def _wait_while(day, condition):

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.combinations.day import expiry
 from tests.combinations.day.access import UsersWithTls
 from tests.combinations.day.clients.base import TIMEOUT_S
 from tests.combinations.day.scenario import live
@@ -40,8 +41,14 @@ class ShortDisk(UsersWithTls):
             assert time.monotonic() < deadline
 
 
+async def _is_unarchived(store):
+    return sum(one.messages for one in await expiry.slices_of_history(store)) < 3
+
+
 @pytest.fixture(autouse=True)
 def _with_short_disk(monkeypatch):
+    # Slices that would exceed a step must not be joined [C701], so they can only be archived.
+    monkeypatch.setattr(expiry, "_is_unjoined", _is_unarchived)
     monkeypatch.setitem(CHOICES["access"], "short_disk", ShortDisk)
 
 
