@@ -65,7 +65,7 @@ class User:
     async def find(self, cause):
         """Look until `status` and the console have the guide's example. No look may show another cause."""
         (example,) = blocks(PAGE, "text", section=cause)
-        parts = re.split(r"\d+", example.strip().removesuffix("..."))
+        parts = re.split(r"\d+", self.shell.text(example).strip())
         wanted = re.compile(r"\d+".join(map(re.escape, parts)))
 
         async def overview():
@@ -149,6 +149,7 @@ async def test_short_memory(seaweed, shell):
 
 async def test_a_full_disk(shell, tmp_path):
     with loop_disk(tmp_path, 400) as disk:
+        shell.moves = {"/var/lib/woodpecker/store": str(disk / "store")}
         user = User(shell, "orders", store=str(disk / "store"))
         assert user.finds_nothing()
         client = {"bootstrap.servers": f"127.0.0.1:{user.kafka_port}", "log_level": 0}
