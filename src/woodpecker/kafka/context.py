@@ -15,6 +15,7 @@ from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Queues, Topics, Transactions
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
+from woodpecker.kafka.share_session import ShareSessions
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
@@ -133,6 +134,7 @@ class RequestContext:
     encoded_topics: EncodedTopics = field(default_factory=EncodedTopics)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
     share_states: ShareStates = field(default_factory=ShareStates)
+    share_sessions: ShareSessions = field(default_factory=ShareSessions)
 
     @property
     def admin(self) -> Administration:

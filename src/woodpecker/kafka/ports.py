@@ -707,14 +707,10 @@ class Taken:
 
 
 class SharedPartition(Protocol):
-    """Holds the locks of one share session in one partition, during one term of its leader.
-
-    Attributes:
-        ended: Why it can no longer be used, or None.
-    """
+    """Holds the locks of one share session in one partition, during one term of its leader."""
 
     topic: str
-    ended: KafkaRefusal | None
+    ended: KafkaRefusal | None  # why it can no longer be used
 
     @property
     def lock_ms(self) -> int:
@@ -728,10 +724,13 @@ class SharedPartition(Protocol):
     def is_reserved(self) -> bool:
         """Whether it has locked a suspect, beside which the client must get no other message."""
 
-    def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
+    def offer(
+        self, count: int, size_bytes: int, on_change: Callable[[int, int], None], *, is_first: bool
+    ) -> None:
         """Lock up to so many messages, now or when they come.
 
-        ``on_change`` gets the number and size of new messages, or zeros if the partition has ended.
+        ``on_change`` gets their number and the room that they use up, or zeros if the partition has
+        ended. With ``is_first``, the response is empty, and its first batch may exceed the size.
         """
 
     def withdraw(self) -> None:

@@ -22,6 +22,7 @@ from woodpecker.kafka.dispatch import answer, answer_at_once
 from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
 from woodpecker.kafka.request_shares import RequestShares
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.share_session import ShareSessions
 from woodpecker.kafka.stalled_producers import StalledProducers, may_matter
 from woodpecker.kafka.tls_stream import QUEUED_MOST, Handshakes, TlsStream
 from woodpecker.lazy_dataclasses import dataclass
@@ -97,6 +98,7 @@ class KafkaServer:
         self._acceptor = Acceptor(runtime, self._accept, self._why_full, self._is_behind)
         self._handshakes = Handshakes(Scheduler())
         self._connections: dict[KafkaConnection, None] = {}
+        self._share_sessions = ShareSessions()
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -138,6 +140,7 @@ class KafkaServer:
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
         self._context, self._handshakes = context, Handshakes(context.scheduler)
+        self._share_sessions = context.share_sessions
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
@@ -270,6 +273,11 @@ class KafkaServer:
     def arrivals(self) -> int:
         """The number of new connections that wait to be admitted."""
         return len(self._acceptor.arrivals)
+
+    @property
+    def share_sessions(self) -> int:
+        """The number of members of share groups that have a session here."""
+        return len(self._share_sessions)
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""

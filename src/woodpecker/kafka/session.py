@@ -17,7 +17,7 @@ from woodpecker.kafka.ports import Connection
 from woodpecker.kafka.read_turns import ReadTurns
 from woodpecker.kafka.response_memory import ResponseMemory
 from woodpecker.kafka.running_changes import RunningChanges
-from woodpecker.kafka.share_session import ShareSession
+from woodpecker.kafka.share_session import NO_SESSION, ShareSession
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 from woodpecker.streaming.node.memory import MemoryBudget
@@ -65,7 +65,7 @@ class KafkaConnectionState:
         empty_answer: The end of a Fetch without records, which a busy server delays.
         read_turns: The connection's turns under the quotas on reading.
         responses: The memory for the records that it fetches.
-        share_session: The partitions and locks of a client that belongs to a share group.
+        share_session: The one that a member of a share group has opened on this connection.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
             until which later batches must wait for it.
@@ -102,7 +102,7 @@ class KafkaConnectionState:
     empty_answer: EmptyAnswer = field(default_factory=EmptyAnswer)
     read_turns: ReadTurns = field(init=False)
     responses: ResponseMemory = field(default_factory=lambda: ResponseMemory(MemoryBudget(), str))
-    share_session: ShareSession = field(default_factory=ShareSession)
+    share_session: ShareSession = NO_SESSION
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:

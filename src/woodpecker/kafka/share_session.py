@@ -1,9 +1,11 @@
-"""The share session of one connection, and the acknowledgements in its requests."""
+"""The share sessions of a server, and the acknowledgements in their requests."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from itertools import groupby
+from typing import NamedTuple
 
 from woodpecker.kafka.ports import KafkaRefusal, SharedPartition
 from woodpecker.kafka.wire import share_fetch_api as api
@@ -24,33 +26,52 @@ _DISPOSITIONS = {
 Key = tuple[bytes, int]  # a topic's id, and the index of a partition
 
 
+class Owner(NamedTuple):
+    """Names a session. Member ids are no secret, so the user is part of the name [C760]."""
+
+    user: str
+    is_cluster: bool
+    group: str
+    member: str
+
+
 class ShareSession:
     """Remembers the partitions from which a group member fetches, and holds its locks.
 
+    It ends with the connection that opened it, so a connection's death releases the locks, and
+    there are never more sessions than connections.
+
     Attributes:
+        owner: Whose it is, or None once it has ended.
+        fetching: Is held by the fetch that is taking messages, which may come on any connection.
         wanted: The partitions to fetch from, in the order in which the next fetch tries them.
         attached: Also has those that are no longer wanted, for as long as the client holds locks.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, owner: Owner | None, newest: dict[Owner, ShareSession]) -> None:
+        self.owner = owner
+        self.fetching = asyncio.Lock()
         self.wanted: dict[Key, None] = {}
         self.attached: dict[Key, SharedPartition] = {}
-        self._owner: tuple[str, str] | None = None
-        self._epoch = api.OPEN
+        self._newest = newest
+        self._epoch = api.OPEN + 1
 
-    def open(self, group: str, member: str) -> None:
-        """Begin a session in place of the current one."""
-        self.close()
-        self._owner, self._epoch = (group, member), api.OPEN + 1
-
-    def advance(self, group: str, member: str, epoch: int) -> None:
+    def advance(self, epoch: int) -> None:
         """Count a request that continues or ends the session. Raises: KafkaRefusal."""
-        if epoch != api.OPEN and self._owner != (group, member):
-            raise KafkaRefusal(Error.SHARE_SESSION_NOT_FOUND, "this connection has no such session")
+        if epoch != api.OPEN and self.owner is None:
+            text = "this member has no session here, or the connection that opened it has closed"
+            raise KafkaRefusal(Error.SHARE_SESSION_NOT_FOUND, text)
         if epoch == api.OPEN or epoch not in (self._epoch, api.CLOSE):
             text = f"the session's next epoch is {self._epoch}, not {epoch}"
             raise KafkaRefusal(Error.INVALID_SHARE_SESSION_EPOCH, text)
         self._epoch = self._epoch % EPOCH_MAX + 1
+
+    def attach(self, key: Key, partition: SharedPartition) -> None:
+        """Keep a partition, unless another connection has ended the session meanwhile."""
+        if self.owner is None:
+            partition.close(is_clean=True)
+        else:
+            self.attached[key] = partition
 
     def detach(self, key: Key, *, is_clean: bool = True) -> None:
         """Return the messages that the client holds in a partition."""
@@ -76,7 +97,34 @@ class ShareSession:
         for key in list(self.attached):
             self.detach(key, is_clean=is_clean)
         self.wanted.clear()
-        self._owner = None
+        if self.owner is not None and self._newest.get(self.owner) is self:
+            del self._newest[self.owner]
+        self.owner = None
+
+
+NO_SESSION = ShareSession(None, {})
+
+
+class ShareSessions:
+    """Finds the session of a member for a request on any of the server's connections."""
+
+    def __init__(self) -> None:
+        self._newest: dict[Owner, ShareSession] = {}
+
+    def __len__(self) -> int:
+        return len(self._newest)
+
+    def open(self, owner: Owner) -> ShareSession:
+        """Begin a session. The caller closes it when its connection ends."""
+        session = self._newest[owner] = ShareSession(owner, self._newest)
+        return session
+
+    def find(self, owner: Owner, own: ShareSession) -> ShareSession:
+        """Return the member's newest session, or ``NO_SESSION``.
+
+        A member may have opened several, so the connection's ``own`` one comes first.
+        """
+        return own if own.owner == owner else self._newest.get(owner, NO_SESSION)
 
 
 def dispositions_of(

@@ -13,11 +13,12 @@ from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Queues, SharedPartition, Topic
-from woodpecker.kafka.share_session import Key, dispositions_of
+from woodpecker.kafka.share_session import Key, Owner, ShareSession, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.core.access.grants import ANYBODY
 from woodpecker.streaming.core.access.permissions import Action
 
 PARTITIONS_MAX = 100_000  # in one session
@@ -30,20 +31,20 @@ Request = api.ShareFetchRequest | api.ShareAcknowledgeRequest
 
 async def fetch(context: RequestContext, request: api.ShareFetchRequest) -> api.ShareFetchResponse:
     """Apply acknowledgements, and lock messages for the client as soon as there are some."""
-    session = context.session.share_session
     try:
-        queues = await _begin(context, request)
+        session, queues = await _begin(context, request)
     except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.ShareFetchResponse(error_code=error, error_message=refused.message)
     answers = {key: api.FetchedSharePartition(partition_index=key[1]) for key, _ in _named(request)}
-    acknowledged = _Acknowledgements(context, request)
+    acknowledged = _Acknowledgements(context, session, request)
     memory = context.session.responses
     try:
         if request.share_session_epoch == api.CLOSE:
             session.close()
         elif not request.is_renew_ack:
-            answers |= await _SharePoll(context, request, queues).run()
+            async with session.fetching:
+                answers |= await _SharePoll(context, session, request, queues).run()
         refusals = await acknowledged.outcomes()
     except BaseException:
         memory.next.release()
@@ -56,7 +57,7 @@ async def fetch(context: RequestContext, request: api.ShareFetchRequest) -> api.
     for (topic, _), answer in answers.items():
         topics.setdefault(topic, []).append(answer)
     response = api.ShareFetchResponse(
-        acquisition_lock_timeout_ms=_lock_ms(context),
+        acquisition_lock_timeout_ms=_lock_ms(session),
         responses=[api.FetchedShareTopic(topic_id=k, partitions=v) for k, v in topics.items()],
     )
     session.tidy()
@@ -68,13 +69,13 @@ async def acknowledge(
 ) -> api.ShareAcknowledgeResponse:
     """Apply acknowledgements, and respond when they are durable."""
     try:
-        await _begin(context, request)
+        session, _ = await _begin(context, request)
     except KafkaRefusal as refused:
         error = group_error_of(refused)
         return api.ShareAcknowledgeResponse(error_code=error, error_message=refused.message)
-    acknowledged = _Acknowledgements(context, request)
+    acknowledged = _Acknowledgements(context, session, request)
     if request.share_session_epoch == api.CLOSE:
-        context.session.share_session.close()
+        session.close()
     context.session.free_connection()
     refusals = await acknowledged.outcomes()
     topics: dict[bytes, list[api.AcknowledgedPartition]] = {}
@@ -84,7 +85,7 @@ async def acknowledge(
             answer.error_code, answer.error_message = fetch_error_of(refusal), refusal.message
         topics.setdefault(key[0], []).append(answer)
     return api.ShareAcknowledgeResponse(
-        acquisition_lock_timeout_ms=_lock_ms(context),
+        acquisition_lock_timeout_ms=_lock_ms(session),
         responses=[api.AcknowledgedTopic(topic_id=k, partitions=v) for k, v in topics.items()],
     )
 
@@ -95,27 +96,30 @@ def _named(request: Request) -> Iterable[tuple[Key, Sequence[api.Acknowledgement
             yield (topic.topic_id, one.partition_index), one.acknowledgement_batches
 
 
-def _lock_ms(context: RequestContext) -> int:
-    attached = context.session.share_session.attached
-    return min([one.lock_ms for one in attached.values()], default=0)
+def _lock_ms(session: ShareSession) -> int:
+    return min([one.lock_ms for one in session.attached.values()], default=0)
 
 
-async def _begin(context: RequestContext, request: Request) -> Queues:
+async def _begin(context: RequestContext, request: Request) -> tuple[ShareSession, Queues]:
     """Check a request, and open or continue its session. Raises: KafkaRefusal."""
     group, member, epoch = request.group_id or "", request.member_id, request.share_session_epoch
     queues = await queues_for(context, group, Action.USE_GROUP)
-    session = context.session.share_session
     if not member:
         raise KafkaRefusal(Error.INVALID_REQUEST, "the member id is empty")
+    connection = context.session
+    who = ANYBODY if connection.principal is None else connection.principal.who
+    owner = Owner(who.user, who.is_member, group, member)
+    session = context.share_sessions.find(owner, connection.share_session)
     if isinstance(request, api.ShareAcknowledgeRequest):
-        session.advance(group, member, epoch)
-        return queues
+        session.advance(epoch)
+        return session, queues
     if epoch != api.OPEN:
-        session.advance(group, member, epoch)
+        session.advance(epoch)
     elif any(batches for _, batches in _named(request)):
         raise KafkaRefusal(Error.INVALID_REQUEST, "a new session has nothing to acknowledge")
     else:
-        session.open(group, member)
+        connection.share_session.close()
+        session = connection.share_session = context.share_sessions.open(owner)
     if request.share_acquire_mode not in (api.BATCH_OPTIMIZED, api.RECORD_LIMIT):
         raise KafkaRefusal(Error.INVALID_REQUEST, f"there is no mode {request.share_acquire_mode}")
     session.wanted |= {key: None for key, _ in _named(request)}
@@ -127,13 +131,13 @@ async def _begin(context: RequestContext, request: Request) -> Queues:
         raise KafkaRefusal(
             Error.INVALID_REQUEST, f"a session may have at most {PARTITIONS_MAX} partitions"
         )
-    return queues
+    return session, queues
 
 
 class _Acknowledgements:
     """Applies the acknowledgements of a request at once. Each partition takes all or none."""
 
-    def __init__(self, context: RequestContext, request: Request) -> None:
+    def __init__(self, context: RequestContext, session: ShareSession, request: Request) -> None:
         self._refusals: dict[Key, KafkaRefusal] = {}
         self._writes: list[tuple[Key, Awaitable[KafkaRefusal | None]]] = []
         for key, batches in _named(request):
@@ -141,7 +145,7 @@ class _Acknowledgements:
                 continue
             try:
                 dispositions = dispositions_of(batches, may_renew=request.is_renew_ack)
-                partition = context.session.share_session.attached.get(key)
+                partition = session.attached.get(key)
                 if partition is None:
                     text = "this session holds no messages of the partition"
                     raise KafkaRefusal(Error.INVALID_RECORD_STATE, text)
@@ -162,12 +166,16 @@ class _SharePoll:
     """Takes messages from the partitions of a session until there are enough or time is up."""
 
     def __init__(
-        self, context: RequestContext, request: api.ShareFetchRequest, queues: Queues
+        self,
+        context: RequestContext,
+        session: ShareSession,
+        request: api.ShareFetchRequest,
+        queues: Queues,
     ) -> None:
         self._context = context
         self._request = request
         self._queues = queues
-        self._session = context.session.share_session
+        self._session = session
         self._answers: dict[Key, api.FetchedSharePartition] = {}
         self._topics: dict[bytes, Topic | None] = {}
         self._records_left = request.max_records
@@ -233,7 +241,8 @@ class _SharePoll:
                 if self._is_full:
                     break
                 self._offered.append(partition)
-                partition.offer(self._records_left, self._max_bytes - self._size_bytes, self._got)
+                room_bytes, is_first = self._max_bytes - self._size_bytes, not self._size_bytes
+                partition.offer(self._records_left, room_bytes, self._got, is_first=is_first)
             if self._is_full or self._size_bytes >= min_bytes or self._reserved() is not reserved:
                 return
             await self._changed.wait()
@@ -293,9 +302,10 @@ class _SharePoll:
                 raise KafkaRefusal(
                     Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {index}"
                 )
-            self._session.attached[key] = await self._queues.attach(
+            partition = await self._queues.attach(
                 self._request.group_id or "", name, index, topic.partitions[index].vcid
             )
+            self._session.attach(key, partition)
         except KafkaRefusal as refused:
             self._refuse(key, name, refused)
 

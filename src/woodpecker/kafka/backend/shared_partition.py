@@ -45,6 +45,7 @@ class QueueWorker:
         self._epoch_base = epoch_base
         self._handouts: list[Handout] = []
         self._on_change: Callable[[int, int], None] = _ignore
+        self._offered_bytes = 0
         self._worker = queue.attach(
             self._on_messages, self._on_end, is_kafka=True, reports_running=True
         )
@@ -64,10 +65,13 @@ class QueueWorker:
         """Whether it has locked a suspect, beside which the client must get no other message."""
         return self._worker.is_reserved
 
-    def offer(self, count: int, size_bytes: int, on_change: Callable[[int, int], None]) -> None:
+    def offer(
+        self, count: int, size_bytes: int, on_change: Callable[[int, int], None], *, is_first: bool
+    ) -> None:
         """Lock up to so many messages, now or when they come."""
-        self._on_change = on_change
+        self._on_change, self._offered_bytes = on_change, size_bytes
         if self.ended is None:
+            self._worker.may_overdraw = is_first
             self._worker.set_credit(count, size_bytes)
 
     def withdraw(self) -> None:
@@ -149,11 +153,14 @@ class QueueWorker:
         if is_clean and self.held:
             self._worker.abandon(Loss.CLOSED, self._worker.held_ranges())
         self._worker.detach()
+        # A fetch on another connection may be waiting.
+        self._on_change(0, 0)
 
     def _on_messages(self, handouts: Sequence[Handout]) -> None:
         self._handouts += handouts
         count = sum([one.end - one.first for one in handouts])
-        self._on_change(count, max(sum([one.cost_bytes for one in handouts]), 1))
+        # The credit is also used up when the next batch does not fit, which ends the fetch's wait.
+        self._on_change(count, max(self._offered_bytes - self._worker.credit_bytes, 1))
 
     def _on_end(self, refusal: refusals.Refusal) -> None:
         self.ended = refused(refusal)

@@ -20,7 +20,7 @@ A share group builds on the work queues of ``streaming/node/queues``:
 2. ``kafka/share_coordinator.py`` creates a work queue in each partition before the partition is
    assigned. The queue gets the group's name and settings. ``kafka/backend/queues.py`` sends those
    requests to the leaders.
-3. ``kafka/api/share_fetch.py`` serves a connection's share session (``kafka/share_session.py``),
+3. ``kafka/api/share_fetch.py`` serves a member's share session (``kafka/share_session.py``),
    which acts as a worker in the queue of each partition that it fetches
    (``kafka/backend/shared_partition.py``).
 """

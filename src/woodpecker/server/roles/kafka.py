@@ -40,6 +40,7 @@ COUNTS = {
     "connections": "open connections of Kafka's clients",
     "handshakes": "further ones, whose handshakes of TLS have not finished",
     "arrivals": "further ones, which wait to be admitted",
+    "share_sessions": "members of share groups that have a session, at most one for each connection",
 }
 
 _log = logging.getLogger("woodpecker.kafka")

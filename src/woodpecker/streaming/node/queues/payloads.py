@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
@@ -118,6 +118,26 @@ class Payloads:
         return True
 
     # --- reading ---
+
+    def admit(self, end: int, room: int) -> bool:
+        """Take the next unread messages into the queue, and return whether any were at hand."""
+        state = self._state
+        first = state.next_unread
+        chunk = self.first_from(first)
+        if room <= 0 or first >= end or chunk is None or chunk.offset > first:
+            return False
+        last = min(chunk.end, first + room)
+        keys: Sequence[int | None] = ()
+        if not chunk.is_whole or state.keys is not None:
+            if (part := chunk.native or self.unpack(chunk, first)) is None:
+                return False
+            last = min(last, part.end)
+            if not part.is_whole and self.skip_absent(chunk, part, first, last):
+                self.drop_if_spent(chunk)
+            if state.keys is not None:
+                keys = part.keys(first, last)
+        state.admit(first, last, chunk.seq, keys)
+        return True
 
     def show(self, batch: LogBatch) -> None:
         """Take a committed batch that was just acknowledged, if it is the next and there is room."""

@@ -564,6 +564,7 @@ class AttachedWorker:
 
     Attributes:
         credit_bytes: one handout may overdraw it, so that a large message is not stuck.
+        may_overdraw: for Kafka's workers, whether the next handout may do that.
         paid: a record batch for which the quotas were charged already, while it takes the rest.
         ended: why the worker is no longer attached, or None.
     """
@@ -579,6 +580,7 @@ class AttachedWorker:
         self.is_kafka = is_kafka
         self.credit = 0
         self.credit_bytes = 0
+        self.may_overdraw = True
         self.paid: Chunk | None = None
         self.ended: Refusal | None = None
 
@@ -721,7 +723,7 @@ def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost eac
             if not state.wants_more:
                 break
             before = state.unfinished
-            if is_starved := not _admit(state, payloads, end, room):
+            if is_starved := not payloads.admit(end, room):
                 break
             room -= state.unfinished - before
             continue
@@ -747,6 +749,12 @@ def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost eac
             if size_bytes + cost_bytes > small_bytes and not reserve(size_bytes, cost_bytes):
                 break
             size_bytes += cost_bytes
+        elif worker.may_overdraw:
+            worker.may_overdraw = False
+        elif cost_bytes > worker.credit_bytes:
+            worker.change_credit(0, 0)
+            handouts.setdefault(worker, [])
+            continue
         last, most_bytes = first + count, most_bytes - cost_bytes
         deliveries = state.lock(number, first, last, now_ms)
         worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
@@ -760,26 +768,6 @@ def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost eac
     if room > 0 and (handouts or is_starved):
         payloads.read_ahead(end)
     return handouts
-
-
-def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
-    """Take in the next unread messages, and return whether there were any at hand."""
-    first = state.next_unread
-    chunk = payloads.first_from(first)
-    if room <= 0 or first >= end or chunk is None or chunk.offset > first:
-        return False
-    last = min(chunk.end, first + room)
-    keys: Sequence[int | None] = ()
-    if not chunk.is_whole or state.keys is not None:
-        if (part := chunk.native or payloads.unpack(chunk, first)) is None:
-            return False
-        last = min(last, part.end)
-        if not part.is_whole and payloads.skip_absent(chunk, part, first, last):
-            payloads.drop_if_spent(chunk)
-        if state.keys is not None:
-            keys = part.keys(first, last)
-    state.admit(first, last, chunk.seq, keys)
-    return True
 
 
 def _portion(
