@@ -15,6 +15,7 @@ from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.archive.timing import LEAST_LAG_MS
 from woodpecker.streaming.core.channels.modes import MODE, MODES, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
@@ -234,6 +235,8 @@ def _caveat(name: str, value: str, *, is_active: bool) -> str:
         return INACTIVE
     if name == MAX_BYTES and int(value) > BATCH_MAX_BYTES:
         return f"batches are limited to {BATCH_MAX_BYTES} bytes"
+    if name == MAX_LAG and int(value) < LEAST_LAG_MS:
+        return f"the least lag is {LEAST_LAG_MS} ms, which applies instead"
     return "this is not implemented yet" if setting.effect is Effect.NOT_ENFORCED else ""
 
 

@@ -22,6 +22,7 @@ class Compaction:
         min_lag_ms: A message is not removed until its replacement is this old. The default is 0.
         max_lag_ms: Compaction starts when a message has stayed uncompacted for this long, even if
             ``min_dirty_ratio`` is not reached. The default, 0, means no limit.
+            Values below 10 seconds count as that.
         min_dirty_ratio: Compaction starts when this share of a partition's bytes is not yet
             compacted. The default is 0.5.
         delete_retention_ms: How long a tombstone stays after the older values of its key have been

@@ -24,7 +24,8 @@
    (``streaming/core/archive/marks.py``). A second rewrites the slices that lose a message or are large.
    The policy for compaction and retention by size comes from the topic's settings
    (``streaming/core/channels/topic_policy.py``), and the coordinator writes it to the log of each
-   partition (``streaming/coordinator/policies.py``).
+   partition (``streaming/coordinator/policies.py``). For a short ``max.compaction.lag.ms``,
+   ``archiver.py`` starts a round and a compaction early.
 
 ``pace.py`` gives this work more of the event loop's time as its debt grows
 (``streaming/core/archive/pacing.py``). If copying still falls behind, ``slowing.py`` gives the

@@ -74,6 +74,13 @@ class Portions:
             young_bytes -= self._young[0].size_bytes
             self._take_oldest()
 
+    def advance_to_end(self) -> int:
+        """Make the whole log due, and return its end."""
+        self._note()
+        while self._young:
+            self._take_oldest()
+        return self._noted_seq
+
     def advance_to(self, goal: Goal) -> None:
         """Make a goal due at once, unless a later one is."""
         if self.goal is None or self.goal.seq <= goal.seq:

@@ -86,6 +86,7 @@ class Upkeep:
             spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
             spawn(self._guarded(archiver.keep_merging()), f"archive merges of {leader.name}"),
             spawn(self._guarded(archiver.keep_compacting()), f"compactions of {leader.name}"),
+            spawn(self._guarded(archiver.keep_short_lags()), f"compaction lags of {leader.name}"),
             spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
             spawn(self._guarded(self._freeing.keep_deleting()), f"deletions of {leader.name}"),
             spawn(self._guarded(self._disk.run()), f"disk of {leader.name}"),
