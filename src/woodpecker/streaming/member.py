@@ -18,6 +18,7 @@ from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Gauge
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
@@ -178,6 +179,7 @@ class Member:
             journals=logs.journals,
             rules=lambda: self.authorizer.rules,
             should_replace=self._should_replace,
+            scheduler=lambda: Scheduler() if self.node is None else self.node.scheduler,
         )
 
     def _new_sole_service(

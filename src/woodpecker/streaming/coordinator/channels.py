@@ -126,6 +126,7 @@ class ChannelManager:
         self._partitions = Partitions(
             self.catalog,
             context.runtime,
+            context.scheduler,
             self._made,
             self._delete_partition,
             self._placing.spread,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import field
 
 from woodpecker.core.membership import NodeRecord as JournalRecord
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -56,6 +58,7 @@ class CoordinatorContext:
         mode_problem: says why the store cannot serve a mode, or returns "".
         journals: reads the records of the LogStore nodes. It raises WoodpeckerError.
         rules: returns the users and quotas as this process last read them.
+        scheduler: that of the process, in which large changes take turns with its clients.
     """
 
     records: StreamRecords
@@ -74,3 +77,4 @@ class CoordinatorContext:
     mode_problem: ModeProblem = no_problem
     journals: Journals = no_journals
     rules: Callable[[], Rules | None] = Rules
+    scheduler: Scheduler = field(default_factory=Scheduler)

@@ -9,9 +9,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import TypeVar
 
 from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Account, Kind, Scheduler
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_pool, in_waves
@@ -26,6 +28,12 @@ from woodpecker.streaming.requests import CreateChannel
 LOADED_AT_ONCE = 64
 # Each partition needs several round trips, and a Kafka client must get its answer within seconds.
 CHANGED_AT_ONCE = 256
+# A change of up to this many partitions waits for no other. Larger ones share the limit above.
+FEW_PARTITIONS = 16
+PARTITION_US = 3_000  # the CPU time for creating or deleting one on a bucket
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
 
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
 Work = Callable[[], Coroutine[object, object, list[VchannelRecord]]]
@@ -49,12 +57,16 @@ class Partitions:
         self,
         catalog: ChannelCatalog,
         runtime: Runtime,
+        scheduler: Scheduler,
         make: Make,
         delete: Callable[[VchannelRecord], Awaitable[None]],
         spread: Spread,
     ) -> None:
         self._catalog = catalog
         self._runtime = runtime
+        self._scheduler, self._account = scheduler, Account()
+        self._room = asyncio.Semaphore(CHANGED_AT_ONCE)
+        self._in_line = asyncio.Lock()
         # The keys are a topic's vcid and its new number of partitions.
         self._changing: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
         self._make = make
@@ -123,8 +135,23 @@ class Partitions:
             )
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
-            first = await in_pool(one, range(begin, begin + alone), CHANGED_AT_ONCE)
-            return first + await in_pool(one, range(begin + alone, end), CHANGED_AT_ONCE)
+            first = await self._each(one, range(begin, begin + alone))
+            return first + await self._each(one, range(begin + alone, end))
+
+    async def _each(
+        self, work: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
+    ) -> list[Result]:
+        """Work on partitions, without filling the store's queues or the event loop [C762]."""
+
+        async def in_turn(item: Item) -> Result:
+            async with self._room:
+                # All large changes together count as one client of the scheduler.
+                async with self._in_line:
+                    await self._scheduler.turn(Kind.OTHER, PARTITION_US, self._account)
+                return await work(item)
+
+        is_few = len(items) <= FEW_PARTITIONS
+        return await in_pool(work if is_few else in_turn, items, CHANGED_AT_ONCE)
 
     def _places(self, names: Sequence[str], dealt: Sequence[str]) -> dict[str, str]:
         """Give each partition a log. A repeat deals in another order, so it counts those that exist."""
@@ -155,7 +182,7 @@ class Partitions:
 
     async def _delete_all(self, topic: VchannelRecord) -> list[VchannelRecord]:
         found = await self.of(topic)
-        await in_pool(self._delete, found, CHANGED_AT_ONCE)
+        await self._each(self._delete, found)
         return found
 
     async def _load(self, names: Iterable[str]) -> list[VchannelRecord | None]:

@@ -26,6 +26,7 @@ from woodpecker.errors import (
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
@@ -102,6 +103,7 @@ class Coordinator:
         journals: Journals = no_journals,
         rules: Callable[[], Rules | None] = Rules,
         should_replace: Callable[[int], bool] = lambda _: False,
+        scheduler: Callable[[], Scheduler] = Scheduler,
     ) -> None:
         self._records = StreamRecords(store, runtime)
         self._runtime = runtime
@@ -120,6 +122,7 @@ class Coordinator:
         self._mode_problem = mode_problem
         self._journals = journals
         self._rules = rules
+        self._scheduler = scheduler
         self._should_replace = should_replace
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
@@ -391,6 +394,7 @@ class Coordinator:
             mode_problem=self._mode_problem,
             journals=self._journals,
             rules=self._rules,
+            scheduler=self._scheduler(),
         )
         leadership = CoordinatorTerm(context)
         _log.info("coordinator %d at %s leads", epoch, self._address)
