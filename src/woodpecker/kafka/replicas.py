@@ -12,6 +12,9 @@ from collections.abc import Sequence
 from itertools import cycle, islice
 
 from woodpecker.kafka.context import BrokerAddress
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.topics_api import NewTopic
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
 
 # This is no topic setting, because tools remove the settings that they have not declared.
@@ -23,6 +26,41 @@ MAX_FACTOR = 32
 def bounded(factor: int) -> int:
     """Return the factor that is reported for a declared one. -1 asks for the default, which is 1."""
     return min(max(factor, 1), MAX_FACTOR)
+
+
+def declared_factor(topic: NewTopic) -> int:
+    """Return the factor of a new topic. Raises: KafkaRefusal, if the request contradicts itself.
+
+    Kafka refuses any numbers beside a list of replicas, but those that agree with it do no harm.
+    """
+    count, factor, assigned = topic.num_partitions, topic.replication_factor, topic.assignments
+    if not assigned:
+        if factor < 1 and factor != -1:
+            text = f"the replication factor is {factor}: give 1 or more, or -1 for the default"
+            raise KafkaRefusal(Error.INVALID_REPLICATION_FACTOR, text)
+        return bounded(factor)
+    listed = len(assigned[0].broker_ids)
+    if count not in (-1, len(assigned)) or factor not in (-1, listed):
+        text = (
+            f"{count} partitions with a replication factor of {factor} do not match the list of "
+            f"{len(assigned)} with {listed} replicas: give -1 for both, or leave the list out"
+        )
+        raise KafkaRefusal(Error.INVALID_REQUEST, text)
+    if sorted(one.partition_index for one in assigned) != list(range(len(assigned))):
+        text = f"the list of replicas must name each of the partitions 0 to {len(assigned) - 1}"
+        raise KafkaRefusal(Error.INVALID_REPLICA_ASSIGNMENT, text)
+    check_replicas([one.broker_ids for one in assigned], len(assigned))
+    return bounded(listed)
+
+
+def check_replicas(replicas: Sequence[Sequence[int]], count: int) -> None:
+    """Raise KafkaRefusal unless these can be the replicas of so many new partitions."""
+    if len(replicas) != count:
+        text = f"{count} partitions are added, but replicas are listed for {len(replicas)}"
+        raise KafkaRefusal(Error.INVALID_REPLICA_ASSIGNMENT, f"{text}: leave the list out")
+    if not replicas[0] or len(set(map(len, replicas))) > 1:
+        text = "each partition must have the same number of replicas, and at least one"
+        raise KafkaRefusal(Error.INVALID_REPLICA_ASSIGNMENT, text)
 
 
 def factor_of(attributes: Attributes) -> int:

@@ -90,7 +90,7 @@ async def _settings(
     else:
         raise _unsupported(context, asked.resource_type)
     keys = asked.configuration_keys
-    chosen = [one for one in shown if keys is None or one.name in keys]
+    chosen = [one for one in shown if not keys or one.name in keys]
     for one in chosen:
         one.is_default = one.config_source == DEFAULT
     for one in chosen if synonyms else ():

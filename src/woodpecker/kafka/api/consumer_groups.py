@@ -61,6 +61,11 @@ _EXPLANATIONS = {
     Error.GROUP_ID_NOT_FOUND: "the group has members with group.protocol=classic: stop them all "
     "before the first one starts with group.protocol=consumer",
 }
+# Clients recover from these by themselves, so they are not logged.
+_REJOIN = {
+    Error.UNKNOWN_MEMBER_ID: "the group does not have this member: join again",
+    Error.FENCED_MEMBER_EPOCH: "the member's epoch is not current: join again",
+}
 
 
 # ------------------------------------------------------------------------------------ heartbeats
@@ -128,6 +133,7 @@ async def _heartbeat(
     ]
     return ConsumerHeartbeatResponse(
         error_code=answer.error,
+        error_message=_REJOIN.get(answer.error),
         member_id=None if answer.error else member,
         member_epoch=answer.epoch,
         heartbeat_interval_ms=answer.interval_ms,

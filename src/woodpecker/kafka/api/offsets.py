@@ -101,6 +101,8 @@ async def _fill(
     if found is not None:
         answer.offset, answer.timestamp = found.offset, found.time_ms
         answer.leader_epoch = found.leader_epoch
+    elif answer.offset < 0:
+        answer.leader_epoch = -1
 
 
 async def leader_epochs(

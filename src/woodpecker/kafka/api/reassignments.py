@@ -150,17 +150,21 @@ async def elect_leaders(
 
 
 def _failed(asked: TopicPartitions, refused: KafkaRefusal) -> TopicElections:
-    elections = [Election(partition_id=at, error_code=refused.reason) for at in asked.partitions]
+    elections = [
+        Election(partition_id=at, error_code=refused.reason, error_message=refused.message)
+        for at in asked.partitions
+    ]
     return TopicElections(topic=asked.topic, partition_result=elections)
 
 
 def _election(topic: Topic | None, index: int, election_type: int) -> Election:
     if topic is None or not 0 <= index < len(topic.partitions):
-        return Election(partition_id=index, error_code=Error.UNKNOWN_TOPIC_OR_PARTITION)
-    if topic.partitions[index].leader:
-        return Election(partition_id=index, error_code=Error.ELECTION_NOT_NEEDED)
-    code = Error.ELIGIBLE_LEADERS_NOT_AVAILABLE
-    if election_type == PREFERRED:
-        code = Error.PREFERRED_LEADER_NOT_AVAILABLE
-    text = "leaders are chosen automatically: `woodpecker status` shows why this one is missing"
+        code, text = Error.UNKNOWN_TOPIC_OR_PARTITION, "there is no such partition"
+    elif topic.partitions[index].leader:
+        code, text = Error.ELECTION_NOT_NEEDED, "the preferred replica is the leader already"
+    else:
+        code = Error.ELIGIBLE_LEADERS_NOT_AVAILABLE
+        if election_type == PREFERRED:
+            code = Error.PREFERRED_LEADER_NOT_AVAILABLE
+        text = "leaders are chosen automatically: `woodpecker status` shows why this one is missing"
     return Election(partition_id=index, error_code=code, error_message=text)

@@ -20,6 +20,11 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.share import DeleteShareGroup
 
 TOPICS_AT_ONCE = 64
+_MESSAGES: dict[int, str] = {
+    Error.UNKNOWN_TOPIC_OR_PARTITION: "the topic or partition is missing, or not one of this group",
+    Error.TOPIC_AUTHORIZATION_FAILED: "this user lacks the permission for the topic",
+    Error.OFFSET_OUT_OF_RANGE: "an offset cannot be negative",
+}
 
 
 async def _topics(context: RequestContext, names: list[str]) -> dict[str, Topic]:
@@ -102,9 +107,14 @@ async def _offsets(
         topic, error = topics.get(name), errors[name]
         partitions = []
         for index in sorted(found) if indexes is None else indexes:
-            one = api.SharePartitionOffset(partition_index=index, error_code=error)
+            one = api.SharePartitionOffset(
+                partition_index=index, error_code=error, error_message=_MESSAGES.get(error)
+            )
             if topic is not None and index in found:
                 one.start_offset, one.lag = found[index].start, found[index].lag
+                # The topic may have gained this partition since it was looked up.
+                if index < len(topic.partitions):
+                    one.leader_epoch = topic.partitions[index].leader_epoch
             partitions.append(one)
         if partitions:
             known = _id_of(context, topic)
@@ -158,6 +168,8 @@ async def _alter(
             answer.error_code = Error.OFFSET_OUT_OF_RANGE
         else:
             offsets[one.partition_index] = one.start_offset
+    for answer in answers:
+        answer.error_message = _MESSAGES.get(answer.error_code)
     if topic is not None and offsets:
         vcid = topic.partitions[0].vcid
         await share_groups.create(context, group, has_topics=True)
@@ -192,7 +204,12 @@ async def delete_offsets(
                     note(context, f"delete offsets in {name} of group", group.name)
                 known = _id_of(context, topics.get(name))
                 responses.append(
-                    api.DeletedShareTopic(topic_name=name, topic_id=known, error_code=error)
+                    api.DeletedShareTopic(
+                        topic_name=name,
+                        topic_id=known,
+                        error_code=error,
+                        error_message=_MESSAGES.get(error),
+                    )
                 )
     except KafkaRefusal as refused:
         error = group_error_of(refused)

@@ -18,7 +18,7 @@ from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.described_settings import described_topic
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
-from woodpecker.kafka.replicas import Placement, bounded
+from woodpecker.kafka.replicas import Placement, check_replicas, declared_factor
 from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
@@ -74,10 +74,12 @@ _log = logging.getLogger("woodpecker.kafka")
 
 async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
     """Describe brokers and topics, creating missing topics if client and settings allow it."""
+    version = context.session.version
     brokers = await context.brokers.all(context.session.listener)
     placement = Placement(brokers)
     show = partial(_encoded, context, placement)
-    if request.topics is None:
+    # Version 0 has no null, and asks for all topics with an empty list.
+    if request.topics is None or not (request.topics or version):
         topics = [*map(show, await _all(context))]
     else:
         # Some clients send an empty name beside an id, instead of none.
@@ -95,8 +97,9 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
         response.cluster_authorized_operations = cluster_operations(context)
     if request.include_topic_authorized_operations:
         for topic in topics:
-            if not topic.error_code:
-                topic.topic_authorized_operations = topic_operations(context, topic.name or "")
+            # Permissions depend only on the name, so they do not reveal a hidden topic.
+            if topic.name and topic.error_code != Error.TOPIC_AUTHORIZATION_FAILED:
+                topic.topic_authorized_operations = topic_operations(context, topic.name)
     return response
 
 
@@ -265,7 +268,7 @@ def _partitions(topic: Topic, placement: Placement) -> list[MetadataPartition]:
 async def create_topics(
     context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
-    """Create topics. Any replication factor is accepted, because the store does the replication."""
+    """Create topics. The replication factor may exceed the brokers, because the store replicates."""
     named = Counter(topic.name for topic in request.topics)
     dry_run = DryRun(context) if request.validate_only else None
 
@@ -289,7 +292,7 @@ async def create_topics(
 
     topics = await in_waves(
         create,
-        request.topics,
+        {topic.name: topic for topic in request.topics}.values(),
         PARTITIONS_AT_ONCE,
         lambda topic: max(_partitions_of(context, topic), 1),
     )
@@ -313,8 +316,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     topic_settings.check(
         settings, is_strict=context.settings.is_for_tests, level=await context.feature_level()
     )
-    assigned = topic.assignments
-    factor = bounded(len(assigned[0].broker_ids) if assigned else topic.replication_factor)
+    factor = declared_factor(topic)
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if dry_run is not None:
@@ -375,7 +377,8 @@ async def delete_topics(
         answer = DeletedTopic(name=asked.name, topic_id=asked.topic_id)
         try:
             answer.name = await _name_of(context, asked)
-            await _delete(context, answer.name)
+            vcid = await _delete(context, answer.name)
+            answer.topic_id = topic_id(context.brokers.cluster_id, vcid)
         except KafkaRefusal as refused:
             answer.error_code, answer.error_message = refused.reason, refused.message
         return answer
@@ -398,7 +401,8 @@ async def _name_of(context: RequestContext, asked: TopicToDelete) -> str:
     return found.name
 
 
-async def _delete(context: RequestContext, name: str) -> None:
+async def _delete(context: RequestContext, name: str) -> int:
+    """Delete a topic, and return its vcid. Raises: KafkaRefusal."""
     if not context.settings.may_delete:
         raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, "delete.topic.enable is false")
     # Kafka reports a missing topic before a missing ACL. The deletion itself checks that ACL.
@@ -409,6 +413,7 @@ async def _delete(context: RequestContext, name: str) -> None:
     if PROTECTED in topic.active and topic.settings[PROTECTED].strip().lower() == "true":
         raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, f"topic {name!r} is protected")
     await context.topics.delete(name)
+    return topic.partitions[0].vcid
 
 
 async def permitted_topic(context: RequestContext, action: Action, name: str) -> Topic:
@@ -429,9 +434,15 @@ async def create_partitions(
 ) -> CreatePartitionsResponse:
     """Add partitions to topics."""
     dry_run = DryRun(context) if request.validate_only else None
+    distinct = {topic.name: topic for topic in request.topics}
+    contradicted = {topic.name for topic in request.topics if topic != distinct[topic.name]}
 
     async def grow(topic: GrownTopic) -> GrownTopicResponse:
-        refused = await _refusal(_grow(context, topic, dry_run))
+        refused = (
+            KafkaRefusal(Error.INVALID_REQUEST, f"{topic.name} is named twice")
+            if topic.name in contradicted
+            else await _refusal(_grow(context, topic, dry_run))
+        )
         if refused is None:
             return GrownTopicResponse(name=topic.name)
         context.warn(topic.name, refused.reason, refused.message)
@@ -440,7 +451,7 @@ async def create_partitions(
         )
 
     results = await in_waves(
-        grow, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(topic.count, 1)
+        grow, distinct.values(), PARTITIONS_AT_ONCE, lambda topic: max(topic.count, 1)
     )
     return CreatePartitionsResponse(results=results)
 
@@ -450,6 +461,8 @@ async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | No
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; the number can only be increased"
         raise KafkaRefusal(Error.INVALID_PARTITIONS, text)
+    if topic.assignments:
+        check_replicas([one.broker_ids for one in topic.assignments], topic.count - count)
     if dry_run is not None:
         await dry_run.admit(topic.name, topic.count)
     else:
