@@ -35,13 +35,19 @@ class _Led:
         self.producing = BatchAppender(leader)
         self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
+        leader.starts.watchers.append(self._follow_start)
         leader.runtime.spawn(self._watch(on_end), f"Kafka's readers of {leader.name}")
         self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
         self._older.add_done_callback(lambda _: self.log.note_change())
 
+    def _follow_start(self, vcid: int) -> None:
+        if (partition := self.partitions.get(vcid)) is not None:
+            partition.follow_start()
+
     async def _watch(self, on_end: Callable[[_Led], None]) -> None:
         await self.leader.ended.wait()
         self._older.cancel()
+        self.leader.starts.watchers.remove(self._follow_start)
         for partition in self.partitions.values():
             partition.close()
         on_end(self)

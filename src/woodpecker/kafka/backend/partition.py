@@ -86,7 +86,14 @@ class LedPartition:
         self._young = 0, 0, 0.0  # under this age, nothing from this offset on expires until then
         self._configured = -1
         self._is_only_compacted = False
+        self.start = 0
+        self.follow_start()
         self.set_epoch_base(epoch_base)
+
+    def follow_start(self) -> None:
+        """Update ``start``, which every Produce response reads."""
+        if self._sequenced.has_partition(self.vcid):
+            self.start = max(self.start, self._leader.starts.durable(self.vcid).offset)
 
     def set_epoch_base(self, epoch_base: int) -> None:
         """Set what is added to the term to get the leader epoch."""

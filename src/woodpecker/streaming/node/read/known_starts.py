@@ -25,6 +25,9 @@ class KnownStarts:
     Args:
         log_earliest: returns the first seq of the log.
         write: the leader's ``write_record``.
+
+    Attributes:
+        watchers: are called with a vcid when that channel's durable start may have moved.
     """
 
     def __init__(
@@ -37,6 +40,7 @@ class KnownStarts:
         self._fold = sequencer.fold
         self._log_earliest = log_earliest
         self._write = write
+        self.watchers: list[Callable[[int], None]] = []
         # Each start is valid for as long as the fold has the seq and the offset beside it.
         self._starts: dict[int, tuple[tuple[int, int], ChannelStart]] = {}
         # The seq of each record in flight, with the start before that record.
@@ -75,6 +79,7 @@ class KnownStarts:
     def remember(self, vcid: int, start: ChannelStart) -> None:
         """Keep a description of the present start that says more than the fold does."""
         self._starts[vcid] = self._stored(vcid), start
+        self._tell(vcid)
 
     def acknowledged(self, meta: BatchMeta) -> None:
         """Take note of the next durable record, before any reader is shown it."""
@@ -85,6 +90,12 @@ class KnownStarts:
                 del self._in_flight[vcid]
         if isinstance(meta.column.body, Delete):
             self._starts.pop(vcid, None)
+        elif isinstance(meta.column.body, Trim | Cut):
+            self._tell(vcid)
+
+    def _tell(self, vcid: int) -> None:
+        for watcher in self.watchers:
+            watcher(vcid)
 
     def _stored(self, vcid: int) -> tuple[int, int]:
         fold, earliest = self._fold, self._log_earliest()
