@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 from dataclasses import fields, is_dataclass, replace
+from itertools import product
 
 import pytest
 import pytest_asyncio
@@ -11,8 +13,12 @@ from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.protocol.broker_version_data import BROKER_API_VERSIONS
 from kafka.structs import OffsetAndMetadata
 from tests.kafka import raw
-from tests.kafka.conftest import up_for_kafka
+from tests.kafka.conftest import built_by_go, up_for_kafka
 from tests.kafka.source_cluster import SourceCluster
+from tests.tiers import in_ci
+from tests.unit.kafka import test_topic_ids as by_id
+from tests.unit.kafka.versions_kit import topic_ids
+from tests.unit.kafka.wire.test_releases import OLD_FORMATS
 
 from woodpecker.kafka.client import KafkaClient, Login
 from woodpecker.kafka.wire import acls_api as acls
@@ -29,12 +35,17 @@ from woodpecker.testing.kafka import KafkaBroker
 
 WAIT_S = 60
 API_OF = {api.request: api for api in APIS.values()}
+# These versions of Kafka 2.8 are not advertised, or for DeleteTopics only from a feature level on.
 PINNED = {
-    api.name: [one for one in api.accepted if not api.first <= one <= api.last]
+    api.name: [
+        one
+        for one in range(api.accepted.start, BROKER_API_VERSIONS[2, 8][api.key][1] + 1)
+        if not api.first <= one <= (api.usual if api.name == "DeleteTopics" else api.last)
+    ]
     for api in APIS.values()
-    if api.pinned
+    if api.pinned and api.key in BROKER_API_VERSIONS[2, 8]
 }
-OLD_FORMATS = {("Produce", 0), ("Produce", 1), ("Produce", 2), *(("Fetch", n) for n in range(4))}
+SARAMA = list(product(["2.1.0", "2.8.0", "3.6.0", "4.1.0"], ["negotiate", "silent"]))
 LOGINS = """listener.name.client.sasl.enabled.mechanisms=PLAIN
 listener.name.client.plain.sasl.jaas.config=\
 org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="secret";
@@ -102,11 +113,28 @@ def test_kafka_python_sends_reads_in_a_group_and_runs_a_transaction(ours, releas
     consumer.close()
 
 
+@pytest.fixture(scope="module")
+def sarama(tmp_path_factory):
+    return built_by_go(tmp_path_factory.mktemp("go") / "sarama", "build", "./sarama-pinned")
+
+
+@pytest.mark.parametrize(("release", "manner"), in_ci([("4.1.0", "silent")], SARAMA))
+def test_sarama_sends_reads_in_a_group_and_runs_transactions(ours, sarama, release, manner):
+    argv = [sarama, ours, f"sarama-{release}-{manner}", release, manner]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=WAIT_S, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.splitlines() == [
+        "read without acks",
+        "read with acks",
+        "read committed",
+        "the group is behind by 0",
+        "the transaction has committed offset 2",
+    ]
+
+
 def plain(value, name=""):
     if is_dataclass(value):
         names = [one.name for one in fields(value) if one.name not in IGNORED]
-        if type(value) is records.ProducePartitionResponse:
-            names.remove("log_start_offset")  # we report it as unknown in every version
         return {one: plain(getattr(value, one), one) for one in names}
     if name in OWN:
         return value not in (None, "", -1, bytes(16))
@@ -260,8 +288,8 @@ async def with_acls(client, name):
 
 
 async def with_deletions(client, name):
-    by_id = topics.TopicToDelete(topic_id=(await shown(client, name, 2)).topic_id)
-    request = topics.DeleteTopicsRequest(topics=[by_id], topic_names=[name], timeout_ms=30_000)
+    known = topics.TopicToDelete(topic_id=(await shown(client, name, 2)).topic_id)
+    request = topics.DeleteTopicsRequest(topics=[known], topic_names=[name], timeout_ms=30_000)
     await client.ask(request)
     for one in (topics.TopicToDelete(name="missing"), topics.TopicToDelete(topic_id=b"x" * 16)):
         await client.ask(replace(request, topics=[one], topic_names=["missing"]))
@@ -303,6 +331,37 @@ async def test_each_pinned_version_gets_the_response_of_kafka_28(kafka_28, turn)
         told = await responses(broker.bootstrap_servers, turn)
     expected = await responses(kafka_28, turn)
     assert {name for name, _, _ in told} == {name for name, own in PINNED.items() if own[turn:]}
+    different = [pair for pair in zip(told, expected, strict=True) if pair[0] != pair[1]]
+    assert not different, "\n".join(f"ours:  {ours}\nKafka: {theirs}" for ours, theirs in different)
+
+
+async def newest_responses(address, name):
+    """The responses in those versions of Kafka 3 and 4 that differ by more than their encoding."""
+    async with Pinned(address, 9) as client:
+        await raw.Told(client, name).create()
+        identity, found = (await topic_ids(client))[name], []
+        for one, index in (identity, 0), (identity, 7), (b"x" * 16, 0):
+            found.append(await by_id.produce(client, one, index))
+            fetched = await by_id.fetch(client, one, index)
+            # Beside an error, Kafka's list is empty and ours is null, which clients treat alike.
+            found.append(replace(fetched, aborted_transactions=fetched.aborted_transactions or ()))
+        for time_ms, version in product((-4, -5), (7, 8, 9, 10)):
+            asked = [records.ListOffsetsPartition(partition_index=0, timestamp=time_ms)]
+            topic = records.ListOffsetsTopic(name=name, partitions=asked)
+            found.append(await client.ask(records.ListOffsetsRequest(topics=[topic]), version))
+        for kind in (0, 1):
+            request = groups.FindCoordinatorRequest(key_type=kind, coordinator_keys=[name, "other"])
+            answer = await client.ask(request, 6)
+            found.append([(one.key, one.error_code) for one in answer.coordinators])
+        found.append(await client.ask(groups.DescribeGroupsRequest(groups=[name]), 6))
+        request = markers.ListTransactionsRequest(transactional_id_pattern="(")
+        found.append(await client.ask(request, 2))
+        request = cluster.ListConfigResourcesRequest(resource_types=[99])
+        return plain([*found, await client.ask(request, 1)])
+
+
+async def test_the_newest_versions_get_the_responses_of_kafka(real, ours):
+    told, expected = [await newest_responses(address, "newest") for address in (ours, real)]
     different = [pair for pair in zip(told, expected, strict=True) if pair[0] != pair[1]]
     assert not different, "\n".join(f"ours:  {ours}\nKafka: {theirs}" for ours, theirs in different)
 

@@ -14,4 +14,6 @@ A Fetch decodes and reads only the partitions that have changed since the connec
 the others, ``idle_partitions.py`` has cached the encoded response, also for whole topics. It keeps
 those, and the permissions, until the rules of access or the login change. ``catch_up.py`` keeps the
 lagging partitions of a consumer close together, so that they share what is read.
+
+Some versions of requests name topics by id. ``api/topics_by_id.py`` finds those topics.
 """

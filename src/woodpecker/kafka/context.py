@@ -16,6 +16,7 @@ from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Queues, Top
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
 from woodpecker.kafka.share_session import ShareSessions
+from woodpecker.kafka.topic_ids import Identified
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
@@ -105,6 +106,7 @@ class RequestContext:
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
+    ``identified`` caches the topics that Produce and Fetch have named by id, for all connections.
     """
 
     session: KafkaConnectionState
@@ -131,6 +133,7 @@ class RequestContext:
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)
+    identified: dict[str, Identified] = field(default_factory=dict)
     encoded_topics: EncodedTopics = field(default_factory=EncodedTopics)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
     share_states: ShareStates = field(default_factory=ShareStates)

@@ -58,7 +58,7 @@ class FetchSession:
         self.id = 0
         self._last_id = self._next_epoch = self._version = 0
         self._topics: dict[str, _Topic] = {}
-        # No encoded topic begins like these keys, because the length of its name would be negative.
+        # No encoded topic equals such a key: its name would have a negative length, or its id be cut.
         self._keys = map(b"\xff\xff\xff\xff\xff%d".__mod__, count())
 
     def topics_for(self, request: FetchRequest, version: int) -> Rows[FetchTopic]:

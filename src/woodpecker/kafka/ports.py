@@ -186,8 +186,8 @@ class Topics(Protocol):
                 INVALID_CONFIG.
         """
 
-    async def delete(self, name: str) -> None:
-        """Delete a topic with all its partitions. Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION."""
+    async def delete(self, name: str, vcid: int = 0) -> None:
+        """Delete a topic, if it has any given ``vcid``. Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION."""
 
     async def grow(self, name: str, partitions: int) -> Topic:
         """Raise the number of a topic's partitions to ``partitions``.
@@ -354,6 +354,7 @@ class Partition(Protocol):
 
     vcid: int
     leader_epoch: int
+    start: int  # the durable log start offset, which may be too low after a trim of the log
     rules: BatchRules
     accounts: Accounts
 
@@ -434,10 +435,7 @@ class Partition(Protocol):
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
 
     async def end_offset(self, *, committed: bool = False) -> int:
-        """Return the high watermark after proving that no newer leader has passed it [C30].
-
-        With ``committed``, return the last stable offset instead.
-        """
+        """Prove ownership [C30], and return the high watermark, or the last stable offset if ``committed``."""
 
     async def find_time(self, time_ms: int, *, committed: bool = False) -> TimedOffset | None:
         """Return the first retained record whose create time is ``time_ms`` or later.

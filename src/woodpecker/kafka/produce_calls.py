@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec import Struct
 
 from woodpecker.kafka.ports import Outcome, Partition
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
+from woodpecker.kafka.wire.oversized import TOPIC_ID_VERSION
 from woodpecker.kafka.wire.records_api import (
     ProducePartitionResponse,
     ProduceRequest,
@@ -27,15 +29,20 @@ DURABLE = (-1, 1)
 OVERHEAD_BYTES = 2 << 10
 ENVELOPES_MAX_COUNT, ENVELOPE_MAX_BYTES = 20_000, 600
 LAYOUTS_MAX_COUNT = 8  # for each connection, which needs one for each length of a topic's name
+LOG_START_VERSION = 5
 _MARK = b"\xff" * 7 + b"\xfe"  # stands for the offset
 _HEAD_BYTES = 8  # the key, the version and the correlation id
 
 
 class Success(Struct, frozen=True):
-    """The response to a request for one partition, encoded but for its correlation id and offset."""
+    """The response to a request for one partition, encoded but for its numbers.
 
-    pack: Callable[[int, int, bytes, int, bytes], bytes]
-    size: int
+    Attributes:
+        pack: Takes the correlation id, ``before``, the offset, the append time, the log start offset
+            and ``after``.
+    """
+
+    pack: Callable[[int, bytes, int, int, int, bytes], bytes]
     before: bytes
     after: bytes
 
@@ -45,8 +52,10 @@ class Envelope(Struct):
 
     Attributes:
         header: The request without a body.
-        names: The topic and index of each partition.
-        is_plain: Whether it has partitions, valid acks and no transactional id, and is not too large.
+        names: The topic and index of each partition. With ``ids``, the handler fills the topics in.
+        ids: The id of each partition's topic in hexadecimal, in the versions that have no names.
+        is_plain: Whether it has partitions, names, valid acks and no transactional id, and is not
+            too large.
     """
 
     header: Request
@@ -56,6 +65,7 @@ class Envelope(Struct):
     topics: frozenset[str]
     is_plain: bool
     success: Success | None = None
+    ids: Sequence[str] = ()
 
 
 class ProduceCall(Struct, eq=False):
@@ -94,6 +104,9 @@ def call_of(request: Request, body: ProduceRequest, size: int) -> ProduceCall:
     envelope = Envelope(
         header, body.acks, body.transactional_id, names, topics, is_plain and bool(names)
     )
+    if request.version >= TOPIC_ID_VERSION:
+        envelope.ids = [one.topic_id.hex() for one in body.topic_data for _ in one.partition_data]
+        envelope.is_plain = False
     return ProduceCall(envelope, request.correlation, batches, size + OVERHEAD_BYTES)
 
 
@@ -164,5 +177,10 @@ def _success_of(envelope: Envelope) -> Success | None:
     frame = b"".join(write_response(envelope.header, body))
     # The fields after the offset have fixed values, while the index before it could be anything.
     before, _, after = frame[2 * SIZE.size :].rpartition(_MARK)
-    layout = struct.Struct(f">ii{len(before)}sq{len(after)}s")
-    return Success(layout.pack, len(frame) - SIZE.size, before, after)
+    numbers = "qq" if envelope.header.version >= LOG_START_VERSION else "q"
+    after = after[struct.calcsize(f">{numbers}") :]
+    layout = struct.Struct(f">ii{len(before)}sq{numbers}{len(after)}s")
+    pack = partial(layout.pack, len(frame) - SIZE.size)
+    if envelope.header.version >= LOG_START_VERSION:
+        return Success(pack, before, after)
+    return Success(lambda *fields: pack(*fields[:4], after), before, after)

@@ -5,7 +5,25 @@ from __future__ import annotations
 import hashlib
 from functools import lru_cache
 
+from msgspec import Struct
+
 FOREIGN = -1  # stands for the vcid in an id that this cluster has not made
+
+
+class Identified(Struct, frozen=True):
+    """Holds what an id stood for at ``found_ms``. The topic can only have grown or gone since.
+
+    Attributes:
+        vcids: Those of its partitions, by index.
+    """
+
+    name: str
+    vcids: tuple[int, ...]
+    found_ms: float
+
+    def has(self, index: int, vcid: int) -> bool:
+        """Return whether a channel is this topic's partition, and not that of a namesake."""
+        return 0 <= index < len(self.vcids) and self.vcids[index] == vcid
 
 
 def topic_id(cluster_id: str, vcid: int) -> bytes:

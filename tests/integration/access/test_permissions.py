@@ -15,9 +15,11 @@ import pytest
 import pytest_asyncio
 from tests.integration.access import access_kit as kit
 from tests.integration.access.access_kit import PAYLOAD, TOPIC, Secured
+from tests.tiers import in_ci
 from tests.unit.kafka.acl_kit import acls, creating
 from tests.unit.kafka.share_kit import reset_request
 from tests.unit.kafka.txn_kit import txn_batch
+from tests.unit.kafka.versions_kit import in_any_version, topic_ids
 
 from woodpecker.app.streaming import make_dialer
 from woodpecker.codec.kafka_records import Record, pack
@@ -391,6 +393,9 @@ DENIALS = {
 }
 
 
+PINNED = {}  # the version for a type of request, if it is not the usual one
+
+
 def error_codes(value):
     """All that an answer contains, at any depth."""
     if isinstance(value, list | tuple):
@@ -405,9 +410,12 @@ def kafka(request, *, shows="", served_with=Error.NONE):
 
     async def attempt(service, user):
         asked = await request(service) if callable(request) else request
+        if (version := PINNED.get(type(asked))) is not None:
+            async with service.kafka("auditor") as auditor:
+                asked = in_any_version(asked, await topic_ids(auditor))
         async with service.kafka(user) as broker:
             try:
-                answer = await broker.ask(asked)
+                answer = await broker.ask(asked, version)
             except Unavailable:
                 if user is not None:
                     raise
@@ -851,6 +859,24 @@ async def test_an_operation_needs_its_grant(service, protocol, operation):
     allowed, attempt = TABLE[protocol][operation]
     users = sorted(ANYONE, key=str)
     assert {user for user in users if await attempt(service, user)} == allowed
+
+
+BY_NAME = {api.name: api for api in APIS.values()}
+LATER = [
+    (row, version)
+    for row in KAFKA
+    for api in [BY_NAME[row.split()[0]]]
+    for version in range(api.usual + 1, api.accepted.stop)
+]
+# In these versions, topics have ids or a request takes many keys.
+RESHAPED = [("Produce", 13), ("Fetch", 18), ("OffsetCommit", 10), ("OffsetFetch", 10)]
+RESHAPED += [("DeleteTopics", 6), ("FindCoordinator", 6), ("AddPartitionsToTxn", 5)]
+
+
+@pytest.mark.parametrize(("operation", "version"), in_ci(RESHAPED, LATER))
+async def test_later_versions_need_the_same_grant(service, operation, version, monkeypatch):
+    monkeypatch.setitem(PINNED, BY_NAME[operation.split()[0]].request, version)
+    await test_an_operation_needs_its_grant(service, "kafka", operation)
 
 
 async def test_the_logs_of_the_service_take_operate_and_read_on_everything(service):

@@ -181,7 +181,7 @@ class MemoryLog:
         self.settings[name] = dict(settings)
         return self._topic(name)
 
-    async def delete(self, name):
+    async def delete(self, name, vcid=0):
         self.current.clear()
         if self.by_name.pop(name, None) is None:
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")

@@ -139,17 +139,17 @@ async def test_a_request_above_the_frame_limit_is_answered(step, monkeypatch, ca
         assert (await client.produce("t", batch(b"small"))).base_offset == 0
 
 
-@pytest.mark.parametrize("version", [8, 9])
-def test_an_oversized_request_keeps_all_but_its_records(version):
-    frame = write_request(0, version, 1, "c", produce_request("t", bytes(70_000), index=3))[4:]
+@pytest.mark.parametrize(("version", "name"), [(8, "t"), (9, "t"), (12, "t"), (13, "")])
+def test_an_oversized_request_keeps_all_but_its_records(version, name):
+    frame = write_request(0, version, 1, "c", produce_request(name, bytes(70_000), index=3))[4:]
     oversized = OversizedRequest(len(frame), 10)
     for at in range(0, len(frame), 7):
         oversized.feed(memoryview(frame)[at : at + 7])
     assert oversized.is_complete
-    assert oversized.request().body == produce_request("t", b"", index=3)
+    assert oversized.request().body == produce_request(name, b"", index=3)
 
 
-@pytest.mark.parametrize("version", [8, 9])
+@pytest.mark.parametrize("version", [8, 9, 13])
 @pytest.mark.parametrize("seed", range(3))
 def test_an_oversized_request_with_damaged_bytes_is_read_or_refused(seed, version):
     rng = random.Random(seed)

@@ -64,12 +64,13 @@ def test_known_and_new_envelopes_give_the_same_calls(sent):
 def test_the_prepared_response_is_the_usual_one(version, index):
     frame = write_request(0, version, 1, "c", produce_request("t", b"records", index=index))
     success = calls_in(frame)[0].envelope.success
-    data = success.pack(success.size, 5, success.before, 1 << 40, success.after)
+    data = success.pack(5, success.before, 1 << 40, 17, 9, success.after)
     assert data[:8] == SIZE.pack(len(data) - SIZE.size) + SIZE.pack(5)
     (topic,) = read_response(PRODUCE, version, memoryview(data)[SIZE.size :]).responses
     (written,) = topic.partition_responses
     assert (topic.name, written.index, written.error_code) == ("t", index, 0)
-    assert (written.base_offset, written.log_append_time_ms) == (1 << 40, -1)
+    assert (written.base_offset, written.log_append_time_ms) == (1 << 40, 17)
+    assert (written.log_start_offset, written.error_message) == (9 if version >= 5 else -1, None)
 
 
 def test_a_second_request_for_a_partition_is_not_decoded(monkeypatch):

@@ -94,10 +94,10 @@ async def test_refused_requests_get_a_response_that_kio_reads(api, caplog):
 @on_virtual_time
 async def test_an_unknown_request_closes_its_connection_and_is_logged_once(caplog):
     async with a_service() as service:
-        for key, version in [(99, 0), (1, 17)] * 3:
+        for key, version in [(99, 0), (1, 98)] * 3:
             client = service.connect()
             send_raw(client, key, version)
             assert client.is_closed
         lines = [line for line in caplog.messages if "woodpecker docs from-kafka" in line]
         assert len(lines) == 2
-        assert "'raw' at 127.0.0.1 got UNSUPPORTED_VERSION for Fetch version 17" in lines[1]
+        assert "'raw' at 127.0.0.1 got UNSUPPORTED_VERSION for Fetch version 98" in lines[1]

@@ -23,10 +23,11 @@ from msgspec import Struct, field
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.api.login import check, is_admitted, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
+from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import AtEnd, Watched
-from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition
+from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition, Partitions
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -42,7 +43,7 @@ from woodpecker.runtime.scheduler import Kind
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.access.permissions import Action
 
-FLEXIBLE_VERSION = 12
+FLEXIBLE_VERSION, TOPIC_ID_VERSION = 12, 13
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
 FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
@@ -117,13 +118,14 @@ class _Limited(Struct):
 
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
     """Return whole batches from the requested partitions, in the order of the request or session."""
-    session = context.session.fetch_session
+    state = context.session
+    session = state.fetch_session
+    poll = (_FetchPoll if state.version < TOPIC_ID_VERSION else _FetchPollById)(context, request)
     try:
-        asked = session.topics_for(request, context.session.version)
+        asked = session.topics_for(request, state.version)
     except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
-    poll = _FetchPoll(context, request)
-    memory = context.session.responses
+    memory = state.responses
     memory.last_bytes, memory.is_starved = 0, False
     try:
         responses: Any = await poll.run(asked)
@@ -152,6 +154,8 @@ class _Encoders(Struct, frozen=True):
 
 @functools.cache
 def _encoders(version: int) -> _Encoders:
+    if version >= TOPIC_ID_VERSION:
+        return _Encoders(_pack_topic_id, _pack_flexible, (NO_TAGS,))
     if version >= FLEXIBLE_VERSION:
         return _Encoders(_pack_flexible_topic, _pack_flexible, (NO_TAGS,))
     names = "partition_index", "high_watermark", "last_stable_offset", "log_start_offset", "records"
@@ -166,6 +170,10 @@ def _pack_topic(name: bytes, partitions: int) -> bytes:
 
 def _pack_flexible_topic(name: bytes, partitions: int) -> bytes:
     return varint(len(name) + 1) + name + varint(partitions + 1)
+
+
+def _pack_topic_id(name: bytes, partitions: int) -> bytes:
+    return bytes.fromhex(name.decode()) + varint(partitions + 1)
 
 
 def _pack_flexible(index: int, end: int, stable: int, start: int, size: int) -> bytes:
@@ -202,6 +210,7 @@ class _FetchPoll:
 
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
+        self._partitions: Partitions | TopicsById = context.partitions
         self._cache = context.session.idle_partitions
         self._encoders = _encoders(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
@@ -338,8 +347,7 @@ class _FetchPoll:
         if not topic.rows.encoded:
             return False
         try:
-            check(self._context, Action.READ, topic.name)
-            count_consumer(self._context, topic.name)
+            self._check(topic.name)
         except KafkaRefusal as refusal:
             topic.idle = [None] * len(topic.rows)
             for position, asked in enumerate(topic.rows):
@@ -347,6 +355,10 @@ class _FetchPoll:
             return False
         self._cache.permit(topic.name)
         return True
+
+    def _check(self, name: str) -> None:
+        check(self._context, Action.READ, name)
+        count_consumer(self._context, name)
 
     async def _update(self, topic: _Topic) -> None:
         cache, encoded = self._cache, topic.rows.encoded
@@ -387,7 +399,7 @@ class _FetchPoll:
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
         """Read what is new in a partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         index = asked.partition
-        partition = await self._context.partitions.open(topic.name, index)
+        partition = await self._partitions.open(topic.name, index)
         if asked.current_leader_epoch not in (-1, partition.leader_epoch):
             raise _wrong_epoch(asked.current_leader_epoch, partition.leader_epoch)
         read = topic.reads.get(position)
@@ -574,14 +586,63 @@ class _FetchPoll:
         self, topic: _Topic, position: int, asked: FetchPartition, refusal: KafkaRefusal
     ) -> None:
         """Replace the response for a partition with an error, which ends the wait."""
+        error = self._report(topic, position, refusal)
         self._discard(topic, position)
         self._is_due = True
-        error = fetch_error_of(refusal)
-        self._context.warn(topic.name, error, refusal.message)
         response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
         version = self._context.session.version
         parts = encode(response, version, is_flexible=version >= FLEXIBLE_VERSION)
         topic.reads[position] = _Read(parts)
+
+    def _report(self, topic: _Topic, position: int, refusal: KafkaRefusal) -> Error:
+        """Log a refusal if the operator should know of it, and return its error code."""
+        error = fetch_error_of(refusal)
+        self._context.warn(topic.name, error, refusal.message)
+        return error
+
+
+class _FetchPollById(_FetchPoll):
+    """Polls for a request with topic ids, which it puts in place of the names, in hexadecimal.
+
+    The session and the cache of idle partitions therefore never confuse two topics of one name.
+    """
+
+    def __init__(self, context: RequestContext, request: FetchRequest) -> None:
+        super().__init__(context, request)
+        self._partitions = self._by_id = TopicsById(context)
+        named: Rows[FetchTopic] = request.topics  # type: ignore[assignment]  # it stays encoded
+        request.topics = self._asked = Rows(named.encoded, functools.partial(_by_id, named.read))
+        for topic in request.forgotten_topics_data:
+            topic.topic = topic.topic_id.hex()
+
+    async def run(self, asked: Rows[FetchTopic]) -> Encoded:
+        self._asked = asked
+        return await super().run(asked)
+
+    def _is_permitted(self, topic: _Topic) -> bool:
+        """Leave the check to ``_update``, which can wait for the topic's name."""
+        return True
+
+    async def _update(self, topic: _Topic) -> None:
+        if not self._by_id.knows(topic.name):
+            await self._by_id.look_up(one.topic for one in self._asked)
+        if super()._is_permitted(topic):
+            await super()._update(topic)
+
+    def _check(self, name: str) -> None:
+        super()._check(self._by_id.topic(name).name)
+
+    def _report(self, topic: _Topic, position: int, refusal: KafkaRefusal) -> Error:
+        context, name = self._context, self._by_id.name_or_nothing(topic.name)
+        context.warn(name, fetch_error_of(refusal), refusal.message)
+        was_open = position in topic.reads and topic.reads[position].watched is not None
+        return fetch_error_of(without_name(context, name, refusal, was_open=was_open))
+
+
+def _by_id(read: Callable[[bytes], FetchTopic], data: bytes) -> FetchTopic:
+    topic = read(data)
+    topic.topic = topic.topic_id.hex()
+    return topic
 
 
 def _wrong_epoch(asked: int, leader_epoch: int) -> KafkaRefusal:

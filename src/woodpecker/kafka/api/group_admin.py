@@ -36,7 +36,8 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group
 
-CLASSIC = "classic"
+CLASSIC, DEAD = "classic", "Dead"
+NOT_FOUND_VERSION = 6  # from which DescribeGroups reports a missing group as an error
 
 
 async def list_groups(context: RequestContext, request: ListGroupsRequest) -> ListGroupsResponse:
@@ -110,7 +111,7 @@ async def describe_groups(
     context: RequestContext, request: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
     """Describe groups. A missing group is Dead, as in Kafka, and so is a hidden one."""
-    access = GroupAccess(context)
+    access, version = GroupAccess(context), context.session.version
 
     async def describe(name: str) -> DescribedGroup:
         try:
@@ -119,6 +120,10 @@ async def describe_groups(
             running = context.coordinator.find(name)
             await running.log.prove()
             group = _described(name, running, access)
+            if group.group_state == DEAD and version >= NOT_FOUND_VERSION:
+                group.error_code = Error.GROUP_ID_NOT_FOUND
+                group.error_message = f"Group {name[:300]} not found."
+                return group
             if request.include_authorized_operations:
                 group.authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
@@ -131,7 +136,7 @@ async def describe_groups(
 def _described(name: str, running: RunningGroup, access: GroupAccess) -> DescribedGroup:
     group, stored = running.group, running.log.groups.get(name)
     if (not group.members and stored is None) or access.is_hidden(group, stored):
-        return DescribedGroup(group_id=name, group_state="Dead")
+        return DescribedGroup(group_id=name, group_state=DEAD)
     return DescribedGroup(
         group_id=name,
         group_state=group.phase,

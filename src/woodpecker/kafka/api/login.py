@@ -297,9 +297,9 @@ class SeenTopics:
         note(self._context, "create topic", name)
         return made
 
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, vcid: int = 0) -> None:
         check(self._context, Action.DELETE, name)
-        await self._topics.delete(name)
+        await self._topics.delete(name, vcid)
         note(self._context, "delete topic", name)
 
     async def grow(self, name: str, partitions: int) -> Topic:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from woodpecker.kafka.api.group_access import all_topics, check_newcomer
+from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, check_newcomer
 from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
@@ -17,6 +17,7 @@ from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
+    Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
     HeartbeatRequest,
@@ -42,6 +43,7 @@ MOVE_MS, LOOK_MS = 5_000.0, 100.0
 # From this version of JoinGroup on, a new member first gets its id and then joins with it, so that
 # a lost response leaves no ghost member.
 ID_FIRST_VERSION = 4
+MANY_KEYS_VERSION = 4  # of FindCoordinator
 NULL_PROTOCOL_VERSION = 7  # of JoinGroup
 NAMED_PROTOCOL_VERSION = 5  # of SyncGroup
 MEMBERS_AT_ONCE = 64
@@ -53,12 +55,31 @@ Answer = TypeVar("Answer", Joined, Synced, Error)
 async def find_coordinator(
     context: RequestContext, request: FindCoordinatorRequest
 ) -> FindCoordinatorResponse:
-    """Return the broker that coordinates a group or a transactional id."""
+    """Return the broker that coordinates a group or a transactional id, or one for each of many."""
+    until_ms = context.runtime.monotonic_ms() + MOVE_MS
+    if context.session.version < MANY_KEYS_VERSION:
+        return await _find_patiently(context, request, until_ms)
+
+    async def find(key: str) -> Coordinator:
+        one = FindCoordinatorRequest(key=key, key_type=request.key_type)
+        found = await _find_patiently(context, one, until_ms)
+        return Coordinator(
+            key=key, node_id=found.node_id, host=found.host, port=found.port,
+            error_code=found.error_code, error_message=found.error_message,
+        )  # fmt: skip
+
+    return FindCoordinatorResponse(
+        coordinators=await in_pool(find, request.coordinator_keys, GROUPS_AT_ONCE)
+    )
+
+
+async def _find_patiently(
+    context: RequestContext, request: FindCoordinatorRequest, until_ms: float
+) -> FindCoordinatorResponse:
     if request.key_type not in (GROUP, TRANSACTION):
         text = f"coordinators of type {request.key_type} are not supported"
         context.warn_of("FindCoordinator", Error.INVALID_REQUEST, text)
         return FindCoordinatorResponse(error_code=Error.INVALID_REQUEST, error_message=text)
-    until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
         answer = await _find_home(context, request)
         is_missing = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE

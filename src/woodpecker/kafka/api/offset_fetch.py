@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, sees_offsets, topic_error
 from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.api.topics_by_id import visible_topics
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.ports import KafkaRefusal, Topic
+from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FetchedGroup,
@@ -24,9 +26,11 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Committed
 
-MANY_GROUPS_VERSION = 8
+MANY_GROUPS_VERSION, TOPIC_ID_VERSION = 8, 10
 PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
+
+_Offsets = Mapping[int, Committed | None]  # by vcid; None while a transaction may change it
 
 
 async def fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
@@ -37,9 +41,11 @@ async def fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetF
     would stay in the group, never ask again and read nothing. Heartbeats that follow on the
     same connection are processed in the meantime.
     """
-    respond = _fetch_many if context.session.version >= MANY_GROUPS_VERSION else _fetch_one
+    version = context.session.version
     context.session.free_connection()
-    return await respond(context, request)
+    if version < MANY_GROUPS_VERSION:
+        return await _fetch_one(context, request)
+    return await _fetch_many(context, request, is_by_id=version >= TOPIC_ID_VERSION)
 
 
 async def _fetch_one(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
@@ -48,7 +54,10 @@ async def _fetch_one(context: RequestContext, request: OffsetFetchRequest) -> Of
     return OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
 
 
-async def _fetch_many(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
+async def _fetch_many(
+    context: RequestContext, request: OffsetFetchRequest, *, is_by_id: bool = False
+) -> OffsetFetchResponse:
+    look_up = _look_up_by_id if is_by_id else _look_up
     until_ms = context.runtime.monotonic_ms() + PATIENCE_MS
 
     async def fetch_group(group: OffsetFetchGroup) -> FetchedGroup:
@@ -56,10 +65,13 @@ async def _fetch_many(context: RequestContext, request: OffsetFetchRequest) -> O
         backoff = Backoff(context.runtime, timeout_ms=left_ms)
         while True:
             try:
-                return await _look_up(context, group, is_stable=request.require_stable)
+                check(context, Action.SEE_GROUP, group.group_id)
+                read = context.groups.stable if request.require_stable else context.groups.committed
+                return await look_up(context, group, await read(group.group_id))
             except KafkaRefusal as refused:
                 if refused.reason not in PASSING or backoff.is_overdue():
-                    return _unknown(group, group_error_of(refused))
+                    named = replace(group, topics=None) if is_by_id else group
+                    return _unknown(named, group_error_of(refused))
             await backoff.pause()
 
     return OffsetFetchResponse(groups=await in_waves(fetch_group, request.groups, GROUPS_AT_ONCE))
@@ -72,17 +84,53 @@ def _unknown(request: OffsetFetchGroup, error: Error) -> FetchedGroup:
 
 
 async def _look_up(
-    context: RequestContext, request: OffsetFetchGroup, *, is_stable: bool
+    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
 ) -> FetchedGroup:
     """Build the response in one attempt. Raises: KafkaRefusal."""
-    check(context, Action.SEE_GROUP, request.group_id)
-    asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
-    groups = context.groups
-    offsets = await (groups.stable if is_stable else groups.committed)(request.group_id)
-    names = list(asked)
+    return _group(context, request, offsets, await _named_topics(context, request, offsets))
+
+
+async def _named_topics(
+    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
+) -> Sequence[Topic]:
     if request.topics is None:
         names = await context.topic_names.of(offsets, all_topics(context))
-    topics = await context.topics.find(names, for_offsets=True)
+    else:
+        names = list({topic.name: None for topic in request.topics})
+    return await context.topics.find(names, for_offsets=True)
+
+
+async def _look_up_by_id(
+    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
+) -> FetchedGroup:
+    """Do what ``_look_up`` does, in a version with topic ids."""
+    asked = {topic.topic_id: topic for topic in request.topics or ()}
+    if request.topics is None:
+        topics = await _named_topics(context, request, offsets)
+        found = {
+            topic_id(context.brokers.cluster_id, one.partitions[0].vcid): one for one in topics
+        }
+    else:
+        found = await visible_topics(context, asked, Action.READ_OFFSETS)
+        named = [replace(asked[identity], name=one.name) for identity, one in found.items()]
+        request = replace(request, topics=named)
+    ids = {topic.name: identity for identity, topic in found.items()}
+    group = _group(context, request, offsets, [*found.values()])
+    answers = [replace(one, topic_id=ids[one.name]) for one in group.topics]
+    for identity, topic in asked.items():
+        if identity not in found:
+            unknown = [
+                FetchedOffset(partition_index=index, error_code=Error.UNKNOWN_TOPIC_ID)
+                for index in topic.partition_indexes
+            ]
+            answers.append(FetchedOffsets(topic_id=identity, partitions=unknown))
+    return replace(group, topics=answers)
+
+
+def _group(
+    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets, topics: Sequence[Topic]
+) -> FetchedGroup:
+    asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     # Each member of a large group asks for only a few of a topic's partitions.
     vcids = {
         (topic.name, index): topic.partitions[index].vcid

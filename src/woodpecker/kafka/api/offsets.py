@@ -31,6 +31,9 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
+# These ask about tiered storage. As in a Kafka without it, everything is local and nothing is tiered.
+EARLIEST_LOCAL, LATEST_TIERED = -4, -5
+FIRST_VERSIONS = {EARLIEST_LOCAL: 8, LATEST_TIERED: 9}
 # Partitions that are looked up together share a proof of ownership, and a write of their starts.
 AT_ONCE = 64
 # Finding an end reads no messages, so many more partitions can wait for the same proof.
@@ -39,7 +42,7 @@ ENDS_AT_ONCE = 1024
 
 async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
     """Return each partition's latest or earliest offset, or find an offset by its timestamp."""
-    committed = request.isolation_level == READ_COMMITTED
+    committed, version = request.isolation_level == READ_COMMITTED, context.session.version
     topics, opened = [], []
     for topic in request.topics:
         answers = []
@@ -57,6 +60,10 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
     ) -> None:
         name, partition, asked, answer = one
         with _reporting(context, name, answer):
+            if version < FIRST_VERSIONS.get(asked.timestamp, 0):
+                raise KafkaRefusal(
+                    Error.UNSUPPORTED_VERSION, "this timestamp needs a later version"
+                )
             await _fill(answer, partition, asked.timestamp, committed=committed)
             if answer.offset >= 0 and asked.max_num_offsets > 0:
                 answer.old_style_offsets = (answer.offset,)
@@ -90,8 +97,10 @@ async def _fill(
     found = None
     if time_ms == LATEST:
         answer.offset = await partition.end_offset(committed=committed)
-    elif time_ms == EARLIEST:
+    elif time_ms in (EARLIEST, EARLIEST_LOCAL):
         answer.offset = await partition.start_offset()
+    elif time_ms == LATEST_TIERED:
+        answer.leader_epoch = -1
     elif time_ms == MAX_TIMESTAMP:
         found = await partition.find_newest(committed=committed)
     elif time_ms < 0:

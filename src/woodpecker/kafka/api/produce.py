@@ -28,6 +28,7 @@ from woodpecker.codec.kafka_records import (
 from woodpecker.kafka.api import login
 from woodpecker.kafka.api.inspection import RECORD_ERRORS_MAX_COUNT, FaultyRecords, Inspector
 from woodpecker.kafka.api.refusals import batch_error_of
+from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
@@ -39,7 +40,7 @@ from woodpecker.kafka.ports import (
     Partition,
     is_name,
 )
-from woodpecker.kafka.produce_calls import DURABLE, ProduceCall
+from woodpecker.kafka.produce_calls import DURABLE, Envelope, ProduceCall
 from woodpecker.kafka.topic_settings import MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import write_response
@@ -140,13 +141,16 @@ class ProduceHandler:
         """
         context, envelope = self._context, call.envelope
         login.admit_request(context, envelope.header.api.name)
+        names, by_id = envelope.names, None
+        if envelope.ids:
+            names, by_id = await _identify(context, envelope)
         rules, has_waited = context.authorizer.rules, False
         if self._slowed or (rules is not None and rules.quotas):
             limited = [await _limited(context, *name) for name in envelope.names]
             has_waited = await self._wait_for_quotas(limited, call.batches)
         txn = None if envelope.transactional_id is None else await _verify(context, call)
-        batches = list(zip(envelope.names, call.batches, strict=True))
-        prepared = [await self._prepare(call, name, data) for name, data in batches]
+        batches = list(zip(names, call.batches, strict=True))
+        prepared = [await self._prepare(call, name, data, by_id) for name, data in batches]
         call.partitions = [None if isinstance(one, BatchOutcome) else one[0] for one in prepared]
         call.outcomes = [
             one if isinstance(one, BatchOutcome) else self._put(name, one[0], data, one[1], txn)
@@ -178,7 +182,7 @@ class ProduceHandler:
             call.throttle_ms = min(quotas.charge_client(self._writer, sizes), INT32_MAX)
 
     async def _prepare(
-        self, call: ProduceCall, name: tuple[str, int], data: bytes
+        self, call: ProduceCall, name: tuple[str, int], data: bytes, by_id: TopicsById | None
     ) -> tuple[Partition, BatchHead] | BatchOutcome:
         """Return a batch's partition and header once it may be written, or else its refusal."""
         envelope = call.envelope
@@ -188,7 +192,7 @@ class ProduceHandler:
             return self._refused(KafkaRefusal(Error.MESSAGE_TOO_LARGE, envelope.header.too_large))
         try:
             head = check(data)
-            partition = await self._open(name, head)
+            partition = await self._open(name, head, by_id)
             if self._needs_wait(partition, data, head):
                 await self._wait(partition, data, head)
         except (BadBatch, KafkaRefusal) as error:
@@ -207,8 +211,10 @@ class ProduceHandler:
         if len(data) <= rules.max_bytes and self._inspector.must_open(rules, data, head):
             await self._inspector.inspect(rules, data)
 
-    async def _open(self, name: tuple[str, int], head: BatchHead) -> Partition:
-        """Check the permission and open the partition.
+    async def _open(
+        self, name: tuple[str, int], head: BatchHead, by_id: TopicsById | None
+    ) -> Partition:
+        """Check the permission and open the partition. With ``by_id``, ``name`` has a topic's id.
 
         If that fails, later batches of the producer are refused until this one is retried.
         Otherwise they would overtake it (S2).
@@ -217,17 +223,18 @@ class ProduceHandler:
             KafkaRefusal: The client may not write to the partition, or it cannot be opened.
             HangUp: The client writes to too many partitions that are not served here.
         """
-        context, (topic, index) = self._context, name
+        context = self._context
         try:
             self.begin_turn()
+            topic = name[0] if by_id is None else by_id.topic(name[0]).name
             login.check(context, Action.WRITE, topic)
             if len(self._permitted) >= PERMITTED_MAX_COUNT:
                 self._permitted.clear()
             if is_name(topic):
                 self._permitted.add(topic)
-            return await context.partitions.open(topic, index)
+            return await (by_id or context.partitions).open(*name)
         except KafkaRefusal:
-            if head.producer_id >= 0 and is_name(topic):
+            if head.producer_id >= 0 and is_name(name[0]):
                 key, until_ms = (*name, head.producer_id), context.runtime.monotonic_ms() + EARLY_MS
                 self._early[key] = head.producer_epoch, self._due_sequence(key, head), until_ms
             if len(self._early) > EARLY_MAX_COUNT:
@@ -300,13 +307,14 @@ class ProduceHandler:
             outcome = outcomes[0]
             if not outcome.is_done:
                 return None
-            if outcome.error is None and outcome.append_time_ms < 0 and not call.throttle_ms:
+            if outcome.error is None and not call.throttle_ms:
                 return [
                     success.pack(
-                        success.size,
                         call.correlation,
                         success.before,
                         outcome.offset,
+                        outcome.append_time_ms,
+                        call.partitions[0].start,  # type: ignore[union-attr]  # it took the batch
                         success.after,
                     )
                 ]
@@ -315,6 +323,17 @@ class ProduceHandler:
         if call.envelope.acks or any(map(_ERROR, outcomes)):
             return _full_response(self._context, self._inspector, call, outcomes)
         return []
+
+
+async def _identify(
+    context: RequestContext, envelope: Envelope
+) -> tuple[list[tuple[str, int]], TopicsById]:
+    """Give a request with topic ids their names, and return its partitions by id."""
+    by_id = TopicsById(context)
+    await by_id.look_up(envelope.ids)
+    keys = [(one, index) for one, (_, index) in zip(envelope.ids, envelope.names, strict=True)]
+    envelope.names = [(by_id.name_or_nothing(one), index) for one, index in keys]
+    return keys, by_id
 
 
 async def _verify(context: RequestContext, call: ProduceCall) -> _Transaction | KafkaRefusal:
@@ -402,16 +421,21 @@ def _full_response(
     for at, ((topic, index), outcome) in enumerate(zip(envelope.names, outcomes, strict=True)):
         if outcome.error is None:
             response = ProducePartitionResponse(
-                index=index, base_offset=outcome.offset, log_append_time_ms=outcome.append_time_ms
+                index=index,
+                base_offset=outcome.offset,
+                log_append_time_ms=outcome.append_time_ms,
+                log_start_offset=call.partitions[at].start,  # type: ignore[union-attr]  # as above
             )
         else:
             response = _refusal_response(context, inspector, call, at, outcome.error)
             # With acks=0, closing the connection is the only way to report an error.
             if not envelope.acks:
                 raise HangUp(f"a batch for {topic!r} was refused: {response.error_message}")
-        topics.setdefault(topic, []).append(response)
+        topics.setdefault(envelope.ids[at] if envelope.ids else topic, []).append(response)
     responses = [
-        ProduceTopicResponse(name=name, partition_responses=partitions)
+        ProduceTopicResponse(topic_id=bytes.fromhex(name), partition_responses=partitions)
+        if envelope.ids
+        else ProduceTopicResponse(name=name, partition_responses=partitions)
         for name, partitions in topics.items()
     ]
     body = ProduceResponse(responses=responses, throttle_time_ms=call.throttle_ms)
@@ -431,6 +455,8 @@ def _refusal_response(
         indexes = error.indexes
     elif error.reason is Error.INVALID_TIMESTAMP and partition is not None:
         indexes = inspector.records_with_bad_times(partition.rules, call.batches[at])
+    if call.envelope.ids:
+        error = without_name(context, topic, error, was_open=partition is not None)
     return ProducePartitionResponse(
         index=index,
         error_code=error.reason,

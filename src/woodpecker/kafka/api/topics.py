@@ -375,12 +375,17 @@ async def delete_topics(
 
     async def delete(asked: TopicToDelete) -> DeletedTopic:
         answer = DeletedTopic(name=asked.name, topic_id=asked.topic_id)
+        is_by_id = asked.name is None
         try:
             answer.name = await _name_of(context, asked)
-            vcid = await _delete(context, answer.name)
+            # The name may pass to another topic before the coordinator gets the request [C750].
+            wanted = vcid_in(context.brokers.cluster_id, asked.topic_id) if is_by_id else 0
+            vcid = await _delete(context, answer.name, wanted)
             answer.topic_id = topic_id(context.brokers.cluster_id, vcid)
         except KafkaRefusal as refused:
             answer.error_code, answer.error_message = refused.reason, refused.message
+        if is_by_id and answer.error_code == Error.UNKNOWN_TOPIC_OR_PARTITION:
+            answer.error_code = Error.UNKNOWN_TOPIC_ID
         return answer
 
     topics = request.topics or [TopicToDelete(name=name) for name in request.topic_names]
@@ -401,8 +406,8 @@ async def _name_of(context: RequestContext, asked: TopicToDelete) -> str:
     return found.name
 
 
-async def _delete(context: RequestContext, name: str) -> int:
-    """Delete a topic, and return its vcid. Raises: KafkaRefusal."""
+async def _delete(context: RequestContext, name: str, vcid: int) -> int:
+    """Delete a topic, which must have ``vcid`` unless that is 0. Return its vcid. Raises: KafkaRefusal."""
     if not context.settings.may_delete:
         raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, "delete.topic.enable is false")
     # Kafka reports a missing topic before a missing ACL. The deletion itself checks that ACL.
@@ -412,7 +417,7 @@ async def _delete(context: RequestContext, name: str) -> int:
     # The coordinator would refuse too, but with an error code that explains nothing.
     if PROTECTED in topic.active and topic.settings[PROTECTED].strip().lower() == "true":
         raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, f"topic {name!r} is protected")
-    await context.topics.delete(name)
+    await context.topics.delete(name, vcid)
     return topic.partitions[0].vcid
 
 

@@ -14,6 +14,7 @@ from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
+from woodpecker.kafka.topic_matching import matcher
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.encoded import Encoded
 from woodpecker.kafka.wire.errors import Error
@@ -49,7 +50,9 @@ async def list_transactions(
     context: RequestContext, request: wire.ListTransactionsRequest
 ) -> wire.ListTransactionsResponse:
     """List the transactional ids that this member coordinates and that pass the filters."""
+    pattern = request.transactional_id_pattern
     try:
+        matches = matcher(pattern) if pattern else None
         before = await _back_end(context).rows()
         await context.groups.wait_for_coordinators()
         rows = {**before, **await _back_end(context).rows()}
@@ -69,6 +72,7 @@ async def list_transactions(
         if (not states or _state_of(row) in states)
         and (not producers or row.producer in producers)
         and (request.duration_filter < 0 or (row.is_unfinished and row.number < begun_us))
+        and (matches is None or matches(name))
         and refusal(context, Action.SEE_TRANSACTIONAL_ID, name) is None
     ]
     unknown = sorted(states.difference(wire.STATES))

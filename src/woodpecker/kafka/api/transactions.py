@@ -1,8 +1,12 @@
-"""Handles InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, EndTxn and TxnOffsetCommit."""
+"""Handles InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, EndTxn and TxnOffsetCommit.
+
+Every version follows the first protocol for transactions, because the second (KIP-890) is not
+advertised as a feature. A producer adds its partitions and groups itself, and keeps its epoch.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
@@ -29,6 +33,7 @@ from woodpecker.streaming.core.txn.records import Participant
 
 # From these versions on, a client knows the error PRODUCER_FENCED.
 INIT_FENCED_VERSION, FENCED_VERSION = 4, 2
+MANY_TRANSACTIONS_VERSION = 4  # of AddPartitionsToTxn
 LOCATED_AT_ONCE = 32
 # A group's name shares a record with a transactional id and 32 KiB of offsets.
 GROUP_MAX_BYTES = 16 << 10
@@ -104,6 +109,11 @@ async def init_producer_id(
     who = Holder(name, request.producer_id, request.producer_epoch)
     try:
         transactions = await transactions_for(context, name)
+        if request.enable2_pc or request.keep_prepared_txn:
+            # Kafka gives these errors while two-phase commit is turned off.
+            denied = Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            text = "two-phase commit is not supported: use ordinary transactions"
+            raise KafkaRefusal(denied if request.enable2_pc else Error.UNSUPPORTED_VERSION, text)
         if (who.producer < 0) != (who.epoch < 0):
             raise KafkaRefusal(
                 Error.INVALID_REQUEST, "give both a producer id and an epoch, or neither"
@@ -122,9 +132,29 @@ async def init_producer_id(
 async def add_partitions(
     context: RequestContext, request: wire.AddPartitionsToTxnRequest
 ) -> wire.AddPartitionsToTxnResponse:
+    """Add partitions to one transaction, or to each of several."""
+    if context.session.version < MANY_TRANSACTIONS_VERSION:
+        name, topics = request.v3_and_below_transactional_id, request.v3_and_below_topics
+        who = Holder(name, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+        added = await _add_partitions(context, who, topics)
+        return wire.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=added)
+    # Only Kafka's own brokers verify, and Kafka gives this error to anybody else.
+    if any(one.verify_only for one in request.transactions):
+        return wire.AddPartitionsToTxnResponse(error_code=Error.CLUSTER_AUTHORIZATION_FAILED)
+    results = []
+    for one in request.transactions:
+        name = one.transactional_id
+        who = Holder(name, one.producer_id, one.producer_epoch)
+        added = await _add_partitions(context, who, one.topics)
+        results.append(wire.AddedTransactionResult(transactional_id=name, topic_results=added))
+    return wire.AddPartitionsToTxnResponse(results_by_transaction=results)
+
+
+async def _add_partitions(
+    context: RequestContext, who: Holder, topics: Sequence[wire.AddedTopic]
+) -> list[wire.AddedTopicResult]:
     """Add partitions to a transaction. If one of them is refused, none is added."""
-    name, topics = request.v3_and_below_transactional_id, request.v3_and_below_topics
-    who = Holder(name, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
+    name = who.transactional_id
     keys = list(
         dict.fromkeys((topic.name, index) for topic in topics for index in topic.partitions)
     )
@@ -139,7 +169,7 @@ async def add_partitions(
             await transactions.add(who, participants, partial(_check_connection, context, who))
     except KafkaRefusal as refused:
         error = txn_error_of(context, name, refused, FENCED_VERSION)
-    results = [
+    return [
         wire.AddedTopicResult(
             name=topic.name,
             results_by_partition=[
@@ -152,7 +182,6 @@ async def add_partitions(
         )
         for topic in topics
     ]
-    return wire.AddPartitionsToTxnResponse(results_by_topic_v3_and_below=results)
 
 
 async def _locate(

@@ -10,8 +10,6 @@ from woodpecker.kafka.wire.cluster_api import (
     AlteredQuotaResponse,
     DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
-    ListConfigResourcesRequest,
-    ListConfigResourcesResponse,
 )
 from woodpecker.kafka.wire.errors import Error
 
@@ -49,10 +47,3 @@ async def alter_client_quotas(
             context.warn_of("AlterClientQuotas", Error.INVALID_REQUEST, _NO_QUOTAS)
         answers.append(answer)
     return AlterClientQuotasResponse(entries=answers)
-
-
-async def list_client_metrics(
-    _context: RequestContext, _request: ListConfigResourcesRequest
-) -> ListConfigResourcesResponse:
-    """Report that there are no subscriptions to client metrics."""
-    return ListConfigResourcesResponse()

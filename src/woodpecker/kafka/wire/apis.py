@@ -38,8 +38,8 @@ class Api:
     Attributes:
         offered: The lowest version that is advertised to clients, if it differs from ``first``.
         pinned: The lowest and highest version that is accepted, if there are more than those. A
-            client that is pinned to a release of Kafka sends that release's versions without asking.
-            They are not advertised, because they add little, and Produce and Fetch cost more in them.
+            client that is pinned to a release of Kafka, up to 4.1, sends its versions without asking.
+            They are not advertised, because they add little, and the frequent requests cost more in them.
         flexible_from: The first flexible version.
         levels: Maps a version to the feature level from which it and all later ones are advertised
             [C49]. They are accepted at any level, so a handler that writes must check for itself.
@@ -90,7 +90,7 @@ _ALL = (
         records.ProduceResponse,
         3,
         8,
-        pinned=(3, 9),
+        pinned=(3, 13),
         flexible_from=9,
         offered=0,
     ),
@@ -101,7 +101,7 @@ _ALL = (
         records.FetchResponse,
         4,
         11,
-        pinned=(4, 12),
+        pinned=(4, 18),
         flexible_from=12,
     ),
     Api(
@@ -111,7 +111,7 @@ _ALL = (
         records.ListOffsetsResponse,
         1,
         7,
-        pinned=(0, 7),
+        pinned=(0, 10),
         flexible_from=6,
         levels={6: KAFKA_ADMIN_VERSIONS},
     ),
@@ -122,6 +122,7 @@ _ALL = (
         topics.MetadataResponse,
         0,
         12,
+        pinned=(0, 13),
         flexible_from=9,
         levels={9: CONSUMER_PROTOCOL},
     ),
@@ -132,7 +133,7 @@ _ALL = (
         groups.OffsetCommitResponse,
         2,
         9,
-        pinned=(0, 9),
+        pinned=(0, 10),
         flexible_from=8,
         levels={8: CONSUMER_PROTOCOL},
     ),
@@ -143,7 +144,7 @@ _ALL = (
         groups.OffsetFetchResponse,
         1,
         9,
-        pinned=(0, 9),
+        pinned=(0, 10),
         flexible_from=6,
         levels={6: KAFKA_TRANSACTIONS, 8: CONSUMER_PROTOCOL},
     ),
@@ -154,7 +155,7 @@ _ALL = (
         groups.FindCoordinatorResponse,
         0,
         2,
-        pinned=(0, 3),
+        pinned=(0, 6),
         flexible_from=3,
     ),
     Api(
@@ -164,7 +165,7 @@ _ALL = (
         groups.JoinGroupResponse,
         0,
         5,
-        pinned=(0, 7),
+        pinned=(0, 9),
         flexible_from=6,
     ),
     Api(
@@ -184,7 +185,7 @@ _ALL = (
         groups.LeaveGroupResponse,
         0,
         3,
-        pinned=(0, 4),
+        pinned=(0, 5),
         flexible_from=4,
     ),
     Api(
@@ -204,7 +205,7 @@ _ALL = (
         groups.DescribeGroupsResponse,
         0,
         4,
-        pinned=(0, 5),
+        pinned=(0, 6),
         flexible_from=5,
     ),
     Api(
@@ -225,7 +226,7 @@ _ALL = (
         session.ApiVersionsResponse,
         0,
         2,
-        pinned=(0, 3),
+        pinned=(0, 4),
         flexible_from=3,
     ),
     Api(
@@ -245,9 +246,10 @@ _ALL = (
         topics.DeleteTopicsRequest,
         topics.DeleteTopicsResponse,
         1,
-        3,
+        6,
         pinned=(0, 6),
         flexible_from=4,
+        levels={4: KAFKA_ADMIN_VERSIONS},
     ),
     Api(
         21,
@@ -266,6 +268,7 @@ _ALL = (
         records.InitProducerIdResponse,
         0,
         4,
+        pinned=(0, 6),
         flexible_from=2,
         levels={2: KAFKA_TRANSACTIONS},
     ),
@@ -286,7 +289,7 @@ _ALL = (
         txn.AddPartitionsToTxnResponse,
         0,
         2,
-        pinned=(0, 3),
+        pinned=(0, 5),
         flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -297,7 +300,7 @@ _ALL = (
         txn.AddOffsetsToTxnResponse,
         0,
         2,
-        pinned=(0, 3),
+        pinned=(0, 4),
         flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -308,7 +311,7 @@ _ALL = (
         txn.EndTxnResponse,
         0,
         2,
-        pinned=(0, 3),
+        pinned=(0, 5),
         flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -319,6 +322,7 @@ _ALL = (
         txn.TxnOffsetCommitResponse,
         0,
         3,
+        pinned=(0, 5),
         flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -329,7 +333,7 @@ _ALL = (
         acls.DescribeAclsResponse,
         1,
         1,
-        pinned=(0, 2),
+        pinned=(0, 3),
         flexible_from=2,
     ),
     Api(
@@ -339,7 +343,7 @@ _ALL = (
         acls.CreateAclsResponse,
         1,
         1,
-        pinned=(0, 2),
+        pinned=(0, 3),
         flexible_from=2,
     ),
     Api(
@@ -349,7 +353,7 @@ _ALL = (
         acls.DeleteAclsResponse,
         1,
         1,
-        pinned=(0, 2),
+        pinned=(0, 3),
         flexible_from=2,
     ),
     Api(
@@ -470,6 +474,7 @@ _ALL = (
         txn_admin.ListTransactionsResponse,
         0,
         1,
+        pinned=(0, 2),
         flexible_from=0,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -644,6 +649,7 @@ _ALL = (
         cluster.ListConfigResourcesResponse,
         0,
         0,
+        pinned=(0, 1),
         flexible_from=0,
     ),
 )

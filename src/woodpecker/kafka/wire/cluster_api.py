@@ -162,10 +162,13 @@ class AlterClientQuotasResponse:
 class ListConfigResourcesRequest:
     """In version 0, this asks for the subscriptions to client metrics."""
 
+    resource_types: Sequence[Int8] = since(1, default=())
+
 
 @message
 class ConfigResource:
     resource_name: Text
+    resource_type: Int8 = since(1, default=16)
 
 
 @message

@@ -83,9 +83,9 @@ def _row_bytes(layout: Layout) -> int:
 
 
 def _topic_row_bytes(layout: Layout) -> int:
-    """Return the size of a row if the layout is a name and an array of rows, and otherwise 0."""
+    """Return the size of a row if the layout is a name or an id and an array of rows, or else 0."""
     match [*layout.fields.values()] if isinstance(layout, Message) else ():
-        case [Sized("text", False), Array(row, False, True)]:
+        case [Sized("text", False) | Number("16s"), Array(row, False, True)]:
             return _row_bytes(row)
     return 0
 

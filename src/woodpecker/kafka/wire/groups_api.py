@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.kafka.wire.tables import (
+    NO_UUID,
     Blob,
     Bool,
     Int8,
@@ -12,6 +13,7 @@ from woodpecker.kafka.wire.tables import (
     Int32,
     Int64,
     Text,
+    Uuid,
     message,
     since,
 )
@@ -20,18 +22,30 @@ from woodpecker.kafka.wire.topics_api import NOT_ASKED
 
 @message
 class FindCoordinatorRequest:
-    key: Text
+    key: Text = since(0, default="", until=3)
     key_type: Int8 = since(1, default=0)  # 0: a group, 1: a transaction
+    coordinator_keys: Sequence[Text] = since(4, default=())
+
+
+@message
+class Coordinator:
+    key: Text
+    node_id: Int32 = -1
+    host: Text = ""
+    port: Int32 = -1
+    error_code: Int16 = 0
+    error_message: Text | None = None
 
 
 @message
 class FindCoordinatorResponse:
     throttle_time_ms: Int32 = since(1, default=0)
-    error_code: Int16 = 0
-    error_message: Text | None = since(1, default=None)
-    node_id: Int32 = -1
-    host: Text = ""
-    port: Int32 = -1
+    error_code: Int16 = since(0, default=0, until=3)
+    error_message: Text | None = since(1, default=None, until=3)
+    node_id: Int32 = since(0, default=-1, until=3)
+    host: Text = since(0, default="", until=3)
+    port: Int32 = since(0, default=-1, until=3)
+    coordinators: Sequence[Coordinator] = since(4, default=())
 
 
 @message
@@ -49,6 +63,7 @@ class JoinGroupRequest:
     group_instance_id: Text | None = since(5, default=None)
     protocol_type: Text
     protocols: Sequence[Protocol]
+    reason: Text | None = since(8, default=None)
 
 
 @message
@@ -66,6 +81,7 @@ class JoinGroupResponse:
     protocol_type: Text | None = since(7, default=None)
     protocol_name: Text | None = ""  # None only from version 7 on
     leader: Text = ""
+    skip_assignment: Bool = since(9, default=False)
     member_id: Text = ""
     members: Sequence[JoinedMember] = ()
 
@@ -114,6 +130,7 @@ class HeartbeatResponse:
 class LeavingMember:
     member_id: Text
     group_instance_id: Text | None = None
+    reason: Text | None = since(5, default=None)
 
 
 @message
@@ -148,7 +165,8 @@ class CommittedPartition:
 
 @message
 class CommittedTopic:
-    name: Text
+    name: Text = since(0, default="", until=9)
+    topic_id: Uuid = since(10, default=NO_UUID)
     partitions: Sequence[CommittedPartition]
 
 
@@ -170,7 +188,8 @@ class PartitionError:
 
 @message
 class TopicErrors:
-    name: Text
+    name: Text = since(0, default="", until=9)
+    topic_id: Uuid = since(10, default=NO_UUID)
     partitions: Sequence[PartitionError]
 
 
@@ -182,7 +201,8 @@ class OffsetCommitResponse:
 
 @message
 class OffsetFetchTopic:
-    name: Text
+    name: Text = since(0, default="", until=9)
+    topic_id: Uuid = since(10, default=NO_UUID)
     partition_indexes: Sequence[Int32]
 
 
@@ -213,7 +233,8 @@ class FetchedOffset:
 
 @message
 class FetchedOffsets:
-    name: Text
+    name: Text = since(0, default="", until=9)
+    topic_id: Uuid = since(10, default=NO_UUID)
     partitions: Sequence[FetchedOffset]
 
 
@@ -251,6 +272,7 @@ class DescribedMember:
 @message
 class DescribedGroup:
     error_code: Int16 = 0
+    error_message: Text | None = since(6, default=None)
     group_id: Text
     group_state: Text = ""
     protocol_type: Text = ""

@@ -12,10 +12,11 @@ from msgspec import structs
 
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import Request, read_request
-from woodpecker.kafka.wire.tables import Malformed
+from woodpecker.kafka.wire.tables import NO_UUID, Malformed
 from woodpecker.kafka.wire.varints import read_varint, varint
 
 PRODUCE = 0
+TOPIC_ID_VERSION = 13
 KEPT_MAX_BYTES = 1 << 20
 _INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
 
@@ -68,7 +69,7 @@ class OversizedRequest:
         return structs.replace(read_request(memoryview(self._kept)), too_large=self._problem)
 
     def _walk(self) -> _Steps:
-        """Follow the layout of Produce, whose versions differ only in being flexible or not."""
+        """Follow the layout of Produce, whose versions may be flexible, and may have topic ids."""
         yield 8, True
         key, version, _ = struct.unpack(">hhi", self._kept)
         if key != PRODUCE or version not in APIS[PRODUCE].accepted:
@@ -79,7 +80,10 @@ class OversizedRequest:
         yield from self._text()  # the transactional id
         yield 2 + 4, True  # acks and the timeout
         for _ in range((yield from self._length(_INT32))):
-            yield from self._text()
+            if version >= TOPIC_ID_VERSION:
+                yield len(NO_UUID), True
+            else:
+                yield from self._text()
             for _ in range((yield from self._length(_INT32))):
                 yield 4, True  # the partition
                 begin = len(self._kept)

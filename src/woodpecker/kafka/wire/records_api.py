@@ -9,14 +9,17 @@ from collections.abc import Sequence
 from typing import Annotated
 
 from woodpecker.kafka.wire.tables import (
+    NO_UUID,
     STAYS_ENCODED,
     Blob,
+    Bool,
     Int8,
     Int16,
     Int32,
     Int64,
     Parts,
     Text,
+    Uuid,
     message,
     since,
 )
@@ -30,7 +33,8 @@ class ProducePartition:
 
 @message
 class ProduceTopic:
-    name: Text
+    name: Text = since(0, default="", until=12)
+    topic_id: Uuid = since(13, default=NO_UUID)
     partition_data: Sequence[ProducePartition]
 
 
@@ -61,7 +65,8 @@ class ProducePartitionResponse:
 
 @message
 class ProduceTopicResponse:
-    name: Text
+    name: Text = since(0, default="", until=12)
+    topic_id: Uuid = since(13, default=NO_UUID)
     partition_responses: Sequence[ProducePartitionResponse]
 
 
@@ -83,19 +88,21 @@ class FetchPartition:
 
 @message
 class FetchTopic:
-    topic: Text
+    topic: Text = since(0, default="", until=12)
+    topic_id: Uuid = since(13, default=NO_UUID)
     partitions: Annotated[Sequence[FetchPartition], STAYS_ENCODED]
 
 
 @message
 class ForgottenTopic:
-    topic: Text
+    topic: Text = since(0, default="", until=12)
+    topic_id: Uuid = since(13, default=NO_UUID)
     partitions: Sequence[Int32]
 
 
 @message
 class FetchRequest:
-    replica_id: Int32 = -1
+    replica_id: Int32 = since(0, default=-1, until=14)
     max_wait_ms: Int32
     min_bytes: Int32
     max_bytes: Int32 = 0x7FFFFFFF
@@ -127,7 +134,8 @@ class FetchPartitionResponse:
 
 @message
 class FetchTopicResponse:
-    topic: Text
+    topic: Text = since(0, default="", until=12)
+    topic_id: Uuid = since(13, default=NO_UUID)
     partitions: Annotated[Sequence[FetchPartitionResponse], STAYS_ENCODED]
 
 
@@ -158,6 +166,7 @@ class ListOffsetsRequest:
     replica_id: Int32 = -1
     isolation_level: Int8 = since(2, default=0)
     topics: Sequence[ListOffsetsTopic]
+    timeout_ms: Int32 = since(10, default=0)  # for lookups in tiered storage
 
 
 @message
@@ -227,6 +236,8 @@ class InitProducerIdRequest:
     transaction_timeout_ms: Int32
     producer_id: Int64 = since(3, default=-1)
     producer_epoch: Int16 = since(3, default=-1)
+    enable2_pc: Bool = since(6, default=False)
+    keep_prepared_txn: Bool = since(6, default=False)
 
 
 @message
@@ -235,6 +246,8 @@ class InitProducerIdResponse:
     error_code: Int16 = 0
     producer_id: Int64 = -1
     producer_epoch: Int16 = -1
+    ongoing_txn_producer_id: Int64 = since(6, default=-1)
+    ongoing_txn_producer_epoch: Int16 = since(6, default=-1)
 
 
 @message

@@ -72,6 +72,7 @@ class MetadataResponse:
     controller_id: Int32 = since(1, default=-1)
     topics: Sequence[MetadataTopicResponse]
     cluster_authorized_operations: Int32 = since(8, default=NOT_ASKED, until=10)
+    error_code: Int16 = since(13, default=0)
 
 
 @message

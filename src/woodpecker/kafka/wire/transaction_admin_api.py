@@ -30,6 +30,7 @@ class ListTransactionsRequest:
     state_filters: Sequence[Text] = ()
     producer_id_filters: Sequence[Int64] = ()
     duration_filter: Int64 = since(1, default=-1)
+    transactional_id_pattern: Text | None = since(2, default=None)
 
 
 @message

@@ -15,11 +15,21 @@ class AddedTopic:
 
 
 @message
+class AddedTransaction:
+    transactional_id: Text
+    producer_id: Int64
+    producer_epoch: Int16
+    verify_only: Bool = False
+    topics: Sequence[AddedTopic]
+
+
+@message
 class AddPartitionsToTxnRequest:
-    v3_and_below_transactional_id: Text
-    v3_and_below_producer_id: Int64
-    v3_and_below_producer_epoch: Int16
-    v3_and_below_topics: Sequence[AddedTopic]
+    transactions: Sequence[AddedTransaction] = since(4, default=())
+    v3_and_below_transactional_id: Text = since(0, default="", until=3)
+    v3_and_below_producer_id: Int64 = since(0, default=-1, until=3)
+    v3_and_below_producer_epoch: Int16 = since(0, default=-1, until=3)
+    v3_and_below_topics: Sequence[AddedTopic] = since(0, default=(), until=3)
 
 
 @message
@@ -35,9 +45,17 @@ class AddedTopicResult:
 
 
 @message
+class AddedTransactionResult:
+    transactional_id: Text
+    topic_results: Sequence[AddedTopicResult]
+
+
+@message
 class AddPartitionsToTxnResponse:
     throttle_time_ms: Int32 = 0
-    results_by_topic_v3_and_below: Sequence[AddedTopicResult]
+    error_code: Int16 = since(4, default=0)
+    results_by_transaction: Sequence[AddedTransactionResult] = since(4, default=())
+    results_by_topic_v3_and_below: Sequence[AddedTopicResult] = since(0, default=(), until=3)
 
 
 @message
@@ -66,6 +84,9 @@ class EndTxnRequest:
 class EndTxnResponse:
     throttle_time_ms: Int32 = 0
     error_code: Int16 = 0
+    # A client takes any other values for a new epoch, and starts its sequences again.
+    producer_id: Int64 = since(5, default=-1)
+    producer_epoch: Int16 = since(5, default=-1)
 
 
 @message

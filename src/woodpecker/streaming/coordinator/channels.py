@@ -356,6 +356,8 @@ class ChannelManager:
             # This is a repeat, so it must not delete a newer channel of the same name.
             await self._finish(request.name, seen)
             return Done()
+        if request.vcid not in (0, seen.record.vcid):
+            raise no_channel(request.name)
         await self._stamps.check(needs_bucket=False, may_delete=True)
         await self._delete(seen.record, request.request, seen)
         await self._stamps.stamp_if_possible()

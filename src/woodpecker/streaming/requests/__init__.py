@@ -380,6 +380,7 @@ class DeleteChannel(Request["Done"]):
 
     name: str
     request: str
+    vcid: int = 0  # unless it is 0, a channel with another vcid counts as missing
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

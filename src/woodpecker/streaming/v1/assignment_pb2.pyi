@@ -306,12 +306,14 @@ class FinishRestoreRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., partitions: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., retention_age_s: _Optional[int] = ..., own_log: bool = ..., covered: _Optional[int] = ..., single_subscriptions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DeleteChannelRequest(_message.Message):
-    __slots__ = ("name", "request")
+    __slots__ = ("name", "request", "vcid")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
     name: str
     request: str
-    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ...) -> None: ...
+    vcid: int
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class ListChannelsRequest(_message.Message):
     __slots__ = ("prefix", "start_after", "limit", "parts")

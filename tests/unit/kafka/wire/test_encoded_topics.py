@@ -25,7 +25,7 @@ def outcome(read, data):
     return replace(found, topics=list(found.topics))
 
 
-@pytest.mark.parametrize("version", [4, 11, 12])
+@pytest.mark.parametrize("version", [4, 11, 12, 13, 18])
 @pytest.mark.parametrize("seed", seeds(1, fast=1))
 def test_whole_and_damaged_requests_are_read_as_by_the_plain_reader(seed, version):
     rng, form = random.Random(seed), {"is_flexible": version >= 12}
@@ -39,6 +39,8 @@ def test_whole_and_damaged_requests_are_read_as_by_the_plain_reader(seed, versio
             FetchTopic(topic=rng.choice(NAMES), partitions=[row] * rng.choice(COUNTS))
             for _ in range(rng.randrange(6))
         ]
+        if version >= 13:
+            topics = [replace(one, topic="", topic_id=rng.randbytes(16)) for one in topics]
         sent = FetchRequest(max_wait_ms=0, min_bytes=1, topics=topics)
         data = b"".join(encode(sent, version, **form))
         assert outcome(quick, data) == outcome(plain, data)

@@ -29,7 +29,7 @@ HEAD = struct.Struct(">hhih")
 
 @pytest.mark.deep
 @settings(max_examples=500, deadline=None)
-@given(st.sampled_from(sorted(APIS)), st.integers(0, 12), st.binary(max_size=80))
+@given(st.sampled_from(sorted(APIS)), st.integers(0, 18), st.binary(max_size=80))
 def test_any_bytes_are_a_request_or_malformed(key, step, body):
     api = APIS[key]
     version = min(api.accepted[0] + step, api.accepted[-1])
@@ -112,14 +112,14 @@ def test_impossible_varints_and_tags_are_malformed(parts):
 
 
 def test_what_was_not_offered_is_named():
-    with pytest.raises(UnknownVersion, match="Fetch version 13 of client 'rdkafka'"):
-        read_request(memoryview(HEAD.pack(1, 13, 1, 7) + b"rdkafka" + random.randbytes(9)))
+    with pytest.raises(UnknownVersion, match="Fetch version 99 of client 'rdkafka'"):
+        read_request(memoryview(HEAD.pack(1, 99, 1, 7) + b"rdkafka" + random.randbytes(9)))
     with pytest.raises(UnknownVersion, match="request 99"):
         read_request(memoryview(HEAD.pack(99, 0, 1, -1)))
 
 
 def test_newer_clients_are_told_the_versions_in_the_oldest_form():
-    request = read_request(memoryview(HEAD.pack(18, 4, 77, 2) + b"me\0\5flex\0"))
+    request = read_request(memoryview(HEAD.pack(18, 99, 77, 2) + b"me\0\5flex\0"))
     answer = b"".join(write_response(request, versions_offered(request)))
     size, correlation, error, count = struct.unpack_from(">iihi", answer)
     assert (size, correlation, error, count) == (len(answer) - 4, 77, 35, len(APIS | REFUSED))

@@ -105,7 +105,8 @@ class Admin(User):
 
     async def _delete(self, partition: Partition) -> None:
         self.ledger.is_deleting = True
-        request = topics_api.DeleteTopicsRequest(topic_names=[partition.topic.name], timeout_ms=0)
+        topic = topics_api.TopicToDelete(name=partition.topic.name)
+        request = topics_api.DeleteTopicsRequest(topics=[topic], timeout_ms=0)
         try:
             await self.kafka.to_anybody(request, lambda found: found.responses[0])
         except Deleted:
