@@ -38,6 +38,9 @@ super.users=User:ANONYMOUS;User:admin
 offsets.topic.num.partitions=1
 transaction.state.log.num.partitions=1
 group.share.enable=true
+share.coordinator.state.topic.num.partitions=1
+share.coordinator.state.topic.replication.factor=1
+share.coordinator.state.topic.min.isr=1
 """
 
 
