@@ -56,13 +56,18 @@ class Conversation:
         if name and topic_id != NO_UUID and name not in self._topics.values():
             self._topics.setdefault(topic_id, name)
 
-    async def wait(self, request, until=lambda _: True):
+    def id_of(self, name):
+        """Return the id of a topic that some response has named."""
+        return next(topic_id for topic_id, known in self._topics.items() if known == name)
+
+    async def wait(self, request, until=lambda _: True, version=None):
         """Return the first response that meets a condition, or else the last, and keep nothing.
 
         Kafka's controller answers before its broker knows of a change, and its coordinators load
         only when they are first needed.
         """
-        version, deadline = self.versions[API_OF[type(request)].key], time.monotonic() + PATIENCE_S
+        version = version or self.versions[API_OF[type(request)].key]
+        deadline = time.monotonic() + PATIENCE_S
         while True:
             response = await self.broker.ask(request, version)
             with suppress(IndexError):
@@ -72,13 +77,13 @@ class Conversation:
                 return response
             await asyncio.sleep(0.1)
 
-    async def ask(self, request, label="usual", until=lambda _: True):
+    async def ask(self, request, label="usual", until=lambda _: True, version=None):
         """Do the same, and keep the response."""
-        response, api = await self.wait(request, until), API_OF[type(request)]
+        response, api = await self.wait(request, until, version), API_OF[type(request)]
         name = f"{api.name}/{label}"
         while name in self.responses:
             name += "+"
-        self.responses[name] = self._fields(response, self.versions[api.key])
+        self.responses[name] = self._fields(response, version or self.versions[api.key])
         return response
 
     def _fields(self, message, version):

@@ -34,6 +34,9 @@ INTENDED = {
         "DescribeProducers/*/coordinator_epoch: 0, not -1",
         "DescribeProducers/*/last_timestamp: 1750000000000, not now",
     ],
+    "There is no second protocol for transactions, in which each one ends with a new epoch.": [
+        "EndTxn/newest/producer_*, not -1",
+    ],
     "A client that knows a later leader should look for it, and not reset its offset.": [
         "OffsetForLeaderEpoch/later/*/error_code: 0, not 75",
     ],
@@ -49,13 +52,20 @@ INTENDED = {
         "AlterShareGroupOffsets/running/error_code: 0, not 68",
         "AlterShareGroupOffsets/usual/responses/s: (missing), not {...}",
     ],
+    "A static leader that restarts is told that it is a follower, as before version 9.": [
+        "JoinGroup/restarted/leader: *",
+        "JoinGroup/restarted/skip_assignment: True, not False",
+        "JoinGroup/restarted/members/*: {...}, not (missing)",
+    ],
+    "A refused batch gets no log start, from which producers would conclude what to send again.": [
+        "Produce/no key/*/log_start_offset: 0, not -1",
+    ],
     "A rebalancing group shows its protocol and subscriptions.": [
         "DescribeGroups/rebalancing/*/protocol_data: , not range",
         "DescribeGroups/rebalancing/*/member_metadata: b'', not *",
     ],
     "Kafka sends a value that means nothing, where we say that there is none.": [
         "CreateTopics/trial/*/topic_id: id of trial, not 0000*",
-        "FindCoordinator/*/error_message: a text, not None",
         "ConsumerGroupDescribe/*/subscribed_topic_regex: , not None",
         "DescribeTransactions/*/missing/*, not -1",
         "DescribeShareGroupOffsets/named/*/missing/*/leader_epoch: *, not -1",
@@ -68,7 +78,6 @@ NEVER_SENT = {
     "AbortedTransaction": "Aborted batches are left out.",
     "ClientQuota": "There are no client quotas.",
     "QuotaValue": "There are no client quotas.",
-    "ConfigResource": "There are no client metrics.",
     "NodeEndpoint": "Clients find a new leader with Metadata.",
     "OngoingTopic": "A reassignment takes no time.",
     "OngoingPartition": "A reassignment takes no time.",

@@ -67,15 +67,15 @@ def list_offsets(topic, time_ms, index=0, **more):
     return records_api.ListOffsetsRequest(topics=topics, **more)
 
 
-def produce(topic, data, index=0, **more):
+def produce(talk, topic, data, index=0, **more):
     parts = [records_api.ProducePartition(index=index, records=data)]
-    topics = [records_api.ProduceTopic(name=topic, partition_data=parts)]
+    topics = [records_api.ProduceTopic(topic_id=talk.id_of(topic), partition_data=parts)]
     return records_api.ProduceRequest(acks=-1, timeout_ms=WAIT_MS, topic_data=topics, **more)
 
 
-def fetch(topic, offset, index=0, **more):
+def fetch(talk, topic, offset, index=0, **more):
     one = records_api.FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=9999)
-    topics = [records_api.FetchTopic(topic=topic, partitions=[one])]
+    topics = [records_api.FetchTopic(topic_id=talk.id_of(topic), partitions=[one])]
     return records_api.FetchRequest(max_wait_ms=100, min_bytes=1, topics=topics, **more)
 
 
@@ -87,7 +87,7 @@ def offset_fetch(group, topic=None):
 
 
 def find_coordinator(key, kind=0):
-    return groups.FindCoordinatorRequest(key=key, key_type=kind)
+    return groups.FindCoordinatorRequest(coordinator_keys=[key], key_type=kind)
 
 
 def describe_configs(kind, name, keys=None, **more):
@@ -227,7 +227,7 @@ async def settings(talk):
     (named,) = talk.responses["DescribeConfigs/broker"]["results"].values()
     talk.responses["DescribeConfigs/broker"]["results"] = named | {"resource_name": "this broker"}
     await talk.ask(describe_configs(GROUP, "unused"), "group")
-    await talk.ask(cluster_api.ListConfigResourcesRequest())
+    await talk.ask(cluster_api.ListConfigResourcesRequest(resource_types=[TOPIC]))
     await talk.ask(cluster_api.DescribeClientQuotasRequest())
     entity = [cluster_api.QuotaEntity(entity_type="user", entity_name="ann")]
     change = cluster_api.QuotaChange(key="producer_byte_rate", remove=True)
@@ -238,24 +238,26 @@ async def settings(talk):
 async def records(talk):
     (partition,) = (await create(talk, "r")).partitions
     await create(talk, "stamped", settings={"message.timestamp.type": "LogAppendTime"})
-    await talk.ask(fetch("r", 0), "empty")
+    await talk.ask(fetch(talk, "r", 0), "empty")
     await talk.ask(list_offsets("r", -1), "empty")
-    await talk.ask(produce("r", batch(3)))
-    await talk.ask(produce("stamped", batch()), "stamped")
-    await talk.ask(produce("r", batch(), 7), "missing")
-    await talk.ask(produce("a", pack([Record(0, NOW_MS, None, b"v")], base_offset=0)), "no key")
+    await talk.ask(produce(talk, "r", batch(3)))
+    await talk.ask(produce(talk, "stamped", batch()), "stamped")
+    await talk.ask(produce(talk, "r", batch(), 7), "missing")
+    await talk.ask(
+        produce(talk, "a", pack([Record(0, NOW_MS, None, b"v")], base_offset=0)), "no key"
+    )
     for label, before in (("usual", 1), ("beyond the end", 99)):
         one = records_api.DeleteRecordsPartition(partition_index=0, offset=before)
         asked = [records_api.DeleteRecordsTopic(name="r", partitions=[one])]
         await talk.ask(records_api.DeleteRecordsRequest(topics=asked, timeout_ms=WAIT_MS), label)
-    await talk.ask(produce("r", batch(2, time_ms=NOW_MS + 100)), "after a deletion")
-    await talk.ask(fetch("r", 3))
-    await talk.ask(fetch("stamped", 0), "stamped")
-    await talk.ask(fetch("r", 5, isolation_level=1), "at the end")
-    await talk.ask(fetch("r", 99), "beyond the end")
-    await talk.ask(fetch("r", 0, 7), "missing")
+    await talk.ask(produce(talk, "r", batch(2, time_ms=NOW_MS + 100)), "after a deletion")
+    await talk.ask(fetch(talk, "r", 3))
+    await talk.ask(fetch(talk, "stamped", 0), "stamped")
+    await talk.ask(fetch(talk, "r", 5, isolation_level=1), "at the end")
+    await talk.ask(fetch(talk, "r", 99), "beyond the end")
+    await talk.ask(fetch(talk, "r", 0, 7), "missing")
     times = {"start": -2, "end": -1, "newest": -3, "time": NOW_MS + 100, "late": NOW_MS + 999}
-    for label, time_ms in times.items():
+    for label, time_ms in (times | {"local": -4, "tiered": -5}).items():
         await talk.ask(list_offsets("r", time_ms), label)
     await talk.ask(list_offsets("r", -1, 7), "missing")
     for label, index, more in (("usual", 0, 0), ("later", 0, 5), ("missing", 7, 0)):
@@ -363,7 +365,7 @@ async def consumer_groups(talk):
 
 async def share_groups(talk):
     topic = (await create(talk, "s")).topic_id
-    await talk.wait(produce("s", batch(3)))
+    await talk.wait(produce(talk, "s", batch(3)))
     await talk.wait(change_configs(GROUP, "share", "share.auto.offset.reset", "earliest"))
     await talk.wait(describe_configs(GROUP, "share"), lambda one: "'earliest'" in repr(one))
     who = {"group_id": "share", "member_id": MEMBER}
@@ -436,37 +438,52 @@ async def transactions(talk):
         await talk.ask(txn_admin.DescribeProducersRequest(topics=asked), f"before {ending}")
         await talk.ask(list_offsets("x", -1, isolation_level=1), f"before {ending}")
         end = txn.EndTxnRequest(transactional_id="pay", **who, committed=ending == "Commit")
-        await talk.ask(end, ending)
+        await talk.ask(end, ending, version=4)
         state = f"Complete{ending}"
         await talk.ask(describe, ending, lambda answer, state=state: state in repr(answer))
         await talk.ask(txn_admin.DescribeProducersRequest(topics=asked), ending)
-        await talk.ask(fetch("x", 2 * sequence, isolation_level=1), ending)
-    await talk.ask(fetch("x", 2), "uncommitted")
+        await talk.ask(fetch(talk, "x", 2 * sequence, isolation_level=1), ending)
+    await talk.ask(fetch(talk, "x", 2), "uncommitted")
     await talk.ask(offset_fetch("paid"), "transaction")
     await write_in_transaction(talk, who, 2, "Marker")
     marker = txn_admin.TxnMarker(**who, topics=asked, coordinator_epoch=1_000)
     await talk.ask(txn_admin.WriteTxnMarkersRequest(markers=[marker]))
 
 
+async def newest_transactions(talk):
+    init = records_api.InitProducerIdRequest(transactional_id="new", transaction_timeout_ms=60_000)
+    got = await talk.wait(init, is_good)
+    who = {
+        "transactional_id": "new",
+        "producer_id": got.producer_id,
+        "producer_epoch": got.producer_epoch,
+    }
+    added = txn.AddedTransaction(**who, topics=[txn.AddedTopic(name="c", partitions=[0])])
+    await talk.ask(txn.AddPartitionsToTxnRequest(transactions=[added]), "newest")
+    await talk.ask(txn.EndTxnRequest(**who, committed=False), "newest")
+
+
 async def write_in_transaction(talk, who, sequence, label):
+    """Use the versions that clients send without the second protocol for transactions."""
     add = txn.AddPartitionsToTxnRequest(
         v3_and_below_transactional_id="pay",
         v3_and_below_topics=[txn.AddedTopic(name="x", partitions=[0])],
         **{f"v3_and_below_{name}": value for name, value in who.items()},
     )
-    await talk.ask(add, label, is_good)
+    await talk.ask(add, label, is_good, version=3)
     data = bytearray(batch())
     data[22] |= 0x10  # It is transactional.
     data = with_producer(data, *who.values(), sequence)
-    await talk.ask(produce("x", data, transactional_id="pay"), label)
+    await talk.ask(produce(talk, "x", data, transactional_id="pay"), label)
     names = {"transactional_id": "pay", "group_id": "paid", **who}
     await talk.ask(txn.AddOffsetsToTxnRequest(**names), label)
     one = txn.TxnCommittedPartition(partition_index=0, committed_offset=sequence)
     committed = [txn.TxnCommittedTopic(name="c", partitions=[one])]
-    await talk.ask(txn.TxnOffsetCommitRequest(**names, topics=committed), label, is_good)
+    await talk.ask(txn.TxnOffsetCommitRequest(**names, topics=committed), label, is_good, version=4)
 
 
 PROGRAMS = (
     *(connections, users, topics, contradictions, settings, records, replicas),
     *(classic_groups, static_members, consumer_groups, share_groups, transactions),
+    newest_transactions,
 )
