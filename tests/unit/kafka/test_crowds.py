@@ -38,7 +38,7 @@ def held(service, *kinds):
     class Full(Scheduler):
         has_room = property(lambda _: False, lambda *_: None)
 
-        def join(self, kind, start, account=None):
+        def join(self, kind, start, account=None, cost_us=0):
             if kind in kinds:
                 waiting.append((kind, start, account))
             else:
