@@ -118,7 +118,8 @@ def _shares(plan: FleetPlan, base: Job) -> list[tuple[Sequence[str], Job]]:
             groups=",".join(groups),
             members=fleet.members,
             idle=idle,
-            stride=math.ceil(fleet.rate * fleet.groups / TIMED_PER_S),
+            # Sorting more latencies would delay the probes, which run in this process.
+            stride=math.ceil((fleet.rate + fleet.excess_rate) * fleet.groups / TIMED_PER_S),
         )
 
     found = [(plan.program, share(fleet.producers, names, fleet.idle))]
