@@ -32,11 +32,15 @@ KINDS = {name: kind for kind, names in _NAMES.items() for name in names}
 
 
 def kind_of(call: Call, session: KafkaConnectionState) -> Kind:
-    """Return the queue of a request. A Fetch is taken to be like the previous one."""
+    """Return the queue of a request."""
     kind = KINDS.get(call.request.api.name, Kind.OTHER)
-    if kind is Kind.FOLLOW and (session.pace.is_behind or session.responses.is_starved):
-        return Kind.CATCH_UP
-    return kind
+    return kind_of_fetch(session) if kind is Kind.FOLLOW else kind
+
+
+def kind_of_fetch(session: KafkaConnectionState) -> Kind:
+    """Return the queue of a Fetch, which is taken to be like the previous one."""
+    is_behind = session.pace.is_behind or session.responses.is_starved
+    return Kind.CATCH_UP if is_behind else Kind.FOLLOW
 
 
 def next_turn(

@@ -9,10 +9,11 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.kafka import connection
+from woodpecker.kafka.api.fetch import READ_US
 from woodpecker.kafka.produce_calls import OVERHEAD_BYTES
 from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT
 from woodpecker.kafka.wire.records_api import ProduceRequest
-from woodpecker.runtime.scheduler import ITERATION_US
+from woodpecker.runtime.scheduler import ITERATION_US, Kind
 from woodpecker.testing.virtual import on_virtual_time
 
 FLOOD = 900
@@ -85,3 +86,15 @@ async def test_floods_share_the_server_equally_and_in_bounded_steps(monkeypatch)
             assert fold.next_seq - before <= math.ceil(ITERATION_US / connection.TURN_US) * A_TURN
         ends = [(await offsets(client, FLOOD))[-1] for client in clients]
         assert max(ends) - min(ends) <= len(clients) * A_TURN
+
+
+@on_virtual_time
+async def test_a_fetch_of_many_small_batches_pays_for_them():
+    async with a_service() as service:
+        (client,) = await producers(service, 1)
+        for _ in range(2):
+            flood(client)
+            await offsets(client, FLOOD)
+        queue = service.context.scheduler.queues[Kind.FOLLOW]
+        await client.read("t")
+        assert queue.work_us >= 2 * FLOOD * READ_US

@@ -28,6 +28,7 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import AtEnd, Watched
 from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition, Partitions
+from woodpecker.kafka.request_costs import kind_of_fetch
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -51,6 +52,8 @@ FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 # very many therefore gets larger and rarer responses, of up to this part of a second's quota.
 LAGGING_PARTITION_BYTES, LARGEST_TURN_S = 16 << 10, 0.25
 THROTTLE_MAX_MS = 1_000
+# Reading a batch takes about this long. After a step of them, a Fetch waits for another turn.
+READ_US, STEP_BATCHES = 4, 1_000
 RESUME_US = 100  # the cost of reading what has ended a wait, and of responding
 _PATCHED = 16
 _DATA = attrgetter("data")
@@ -204,6 +207,7 @@ class _FetchPoll:
 
     _deadline_ms = 0.0
     _size = 0  # bytes found in all partitions
+    _batches = 0  # found since its last turn
     _is_due = False  # set by an error, a backlog, or the end of the wait
     _is_starved = False  # set when it gets no more memory
     _is_denied = False  # whether the present read has met something that it has no memory for
@@ -383,6 +387,9 @@ class _FetchPoll:
                 await self._read(topic, position, asked)
             except KafkaRefusal as refusal:
                 self._refuse(topic, position, asked, refusal)
+            if self._batches >= STEP_BATCHES:
+                cost_us, self._batches = READ_US * self._batches, 0
+                await self._context.scheduler.turn(kind_of_fetch(self._context.session), cost_us)
 
     def _discard(self, topic: _Topic, position: int) -> None:
         """Take a partition's records out of the response, and give its quotas their bytes back."""
@@ -566,6 +573,7 @@ class _FetchPoll:
                 read.messages -= 1
             read.next_offset = batch.base_offset + batch.count
             read.size_bytes += size
+            self._batches += len(found.batches)
             self._size += size
         self._describe(read, asked, found, stable)
         # Waiting is useless while a partition has a backlog.
