@@ -7,9 +7,10 @@ import math
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.test_fetch_memory import fetch_of
 
 from woodpecker.kafka import connection
-from woodpecker.kafka.api.fetch import READ_US
+from woodpecker.kafka.api.fetch import READ_US, STEP_BATCHES
 from woodpecker.kafka.produce_calls import OVERHEAD_BYTES
 from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT
 from woodpecker.kafka.wire.records_api import ProduceRequest
@@ -96,5 +97,5 @@ async def test_a_fetch_of_many_small_batches_pays_for_them():
             flood(client)
             await offsets(client, FLOOD)
         queue = service.context.scheduler.queues[Kind.FOLLOW]
-        await client.read("t")
-        assert queue.work_us >= 2 * FLOOD * READ_US
+        await client.ask(fetch_of(count=1))
+        assert queue.work_us >= STEP_BATCHES * READ_US
