@@ -23,6 +23,9 @@ ITERATION_US = 5_000
 # Requests that arrive together should start together, or the later ones miss the first one's PUT. So
 # an iteration may take this much longer, as long as such bursts take only this share of the time.
 BURST_US, BURST_SHARE = 20_000, 0.1
+# On a slow core, work takes many times its estimate, and bursts would fill all the time. So what an
+# iteration really takes beyond this counts too, and can leave the allowance in debt.
+LONG_ITERATION_US, MOST_DEBT_US = 20_000, 100_000
 # Even a turn that finds its client gone takes some time.
 LEAST_TURN_US = 5
 # After this wait, a turn has at least the producers' weight. Clients give up after 10 s or more.
@@ -150,7 +153,7 @@ class Scheduler:
         self._spent_us += cost_us
         if self._spent_us >= ITERATION_US and self.has_room:
             self._run_soon()
-            self.has_room = self._spent_us < ITERATION_US + self._burst_us
+            self.has_room = self._spent_us < ITERATION_US + max(self._burst_us, 0)
 
     def join(
         self, kind: Kind, start: Callable[[], None], account: Account | None = None,
@@ -200,9 +203,11 @@ class Scheduler:
             loop.call_soon(self._run)
 
     def _run(self) -> None:
-        self._burst_us = max(self._burst_us - max(self._spent_us - ITERATION_US, 0), 0)
-        self._spent_us, now_s = 0, asyncio.get_running_loop().time()
-        most_us = ITERATION_US + self._burst_us
+        now_s = asyncio.get_running_loop().time()
+        burst_us = min(max(self._spent_us - ITERATION_US, 0), max(self._burst_us, 0))
+        late_us = (now_s - self._refilled_s) * 1e6 - LONG_ITERATION_US
+        self._burst_us = max(self._burst_us - max(burst_us, late_us), -MOST_DEBT_US)
+        self._spent_us, most_us = 0, ITERATION_US + max(self._burst_us, 0)
         try:
             while self._waiting and self._spent_us < most_us:
                 self._start_next(min(self._waiting, key=_USED), now_s)

@@ -80,6 +80,18 @@ async def test_a_burst_starts_at_once_but_bursts_get_only_their_share_of_the_tim
 
 
 @on_virtual_time
+async def test_long_iterations_earn_no_bursts(monkeypatch):
+    monkeypatch.undo()
+    busy, clock = Busy(Scheduler()), asyncio.get_running_loop()._clock
+    for _ in range(1_000):
+        busy.add("all", Kind.PRODUCE, 100)
+    for _ in range(20):
+        clock.now_s += 0.2
+        await asyncio.sleep(0)
+    assert (await busy.run(0))["all"] <= 20 * ITERATION_US + BURST_US
+
+
+@on_virtual_time
 async def test_an_iteration_starts_only_its_share_of_a_crowd():
     busy = Busy(Scheduler())
     for _ in range(1_000):
