@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.transport.direct import HELD_BYTES, Direct
+from woodpecker.streaming.transport.direct import Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
@@ -27,7 +27,7 @@ CAPACITY = 2  # frames that wait beside gRPC's own buffers
 SMALL_BYTES = 16 << 10  # a frame up to this size is decoded at once
 # A full pipe passes one frame in each iteration of the event loop, which on a busy server is too few
 # for a consumer of small batches. So on a direct connection, this much of small frames may wait too.
-BURST_BYTES = 32 << 10
+BURST_BYTES = 256 << 10
 
 
 class FramePipes:
@@ -98,7 +98,7 @@ class FramePipes:
             data: bytes = (
                 frame if isinstance(frame, bytes) else await self._encoding_work.run(frame)
             )
-            self._is_bursting = direct is not None and len(data) <= HELD_BYTES
+            self._is_bursting = direct is not None and len(data) <= UNRESERVED_BYTES
             await route.write(data, has_more=self.out.has_frames)
             # An idle stream must not keep its last frame, which may be large.
             del frame, data
