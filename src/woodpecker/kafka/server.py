@@ -6,7 +6,7 @@ import asyncio
 import functools
 import logging
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from dataclasses import replace
 from operator import attrgetter
 
@@ -99,6 +99,7 @@ class KafkaServer:
         self._handshakes = Handshakes(Scheduler())
         self._connections: dict[KafkaConnection, None] = {}
         self._share_sessions = ShareSessions()
+        self._identified: Sized = ()
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -140,7 +141,7 @@ class KafkaServer:
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
         self._context, self._handshakes = context, Handshakes(context.scheduler)
-        self._share_sessions = context.share_sessions
+        self._share_sessions, self._identified = context.share_sessions, context.identified
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
@@ -278,6 +279,11 @@ class KafkaServer:
     def share_sessions(self) -> int:
         """The number of members of share groups that have a session here."""
         return len(self._share_sessions)
+
+    @property
+    def topic_ids(self) -> int:
+        """The number of topics whose ids are cached."""
+        return len(self._identified)
 
     async def dismiss_clients(self) -> None:
         """Stop listening, answer the requests that have begun, and close all connections."""
