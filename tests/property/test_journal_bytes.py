@@ -247,6 +247,25 @@ def test_noise_is_survived(seed):
         assert ending.scars
 
 
+def test_a_missing_group_leaves_a_scar_and_the_later_ones_are_read():
+    built = next(one for one in map(build, map(random.Random, range(20))) if len(one.groups) > 1)
+    (begin, end), data = built.groups[0], built.data
+    found, ending = read(data[:begin] + data[end:])
+    later = [number for number, _, offset, _ in built.records if offset >= end]
+    assert ([one.header.number for one in found], ending.scars) == (later, (begin,))
+
+
+@pytest.mark.parametrize("is_last", [True, False])
+def test_a_group_that_would_end_beyond_its_file_leaves_a_scar(is_last):
+    built = build(random.Random(1))
+    begin, end = built.groups[-1]
+    begin_group(memoryview(built.data), begin, SEED, (end - begin) // UNIT_BYTES + 1)
+    found, ending = read(built.data[:end], is_last=is_last)
+    earlier = [number for number, _, offset, _ in built.records if offset < begin]
+    assert [one.header.number for one in found][: len(earlier)] == earlier
+    assert ending.scars[0] == begin
+
+
 def test_hostile_headers():
     built = build(random.Random(1))
     with pytest.raises(Corrupt, match="no journal file"):

@@ -113,8 +113,14 @@ class _Walk:
         at = UNIT_BYTES
         while at < self._size and not self._is_complete:
             head = self._head((yield Ask(at, UNIT_BYTES)), at)
+            if head is not None and self._next not in (None, head.number):
+                # Whole groups are missing before this one.
+                self._scars.append(at)
             if head is None:
                 found, is_blank = yield from self._find_group(at)
+                if found == at:
+                    # This group would end beyond the file, so only a later one can be read.
+                    found, _ = yield from self._find_group(at + UNIT_BYTES)
                 if found is not None or not is_blank:
                     self._scars.append(at)
                 if found is None and (is_blank or self._is_last):
@@ -143,13 +149,13 @@ class _Walk:
         )
 
     def _head(self, unit: memoryview, at: int) -> RecordHeader | None:
-        """The first record of the group that begins at ``at``, if it is the next one."""
+        """The first record of the group that begins at ``at``, if it may follow the last one."""
         head = parse_record(unit, self._seed)
         if head is None or not head.group_units:
             return None
         if at + head.group_units * UNIT_BYTES > self._size:
             return None
-        return head if self._next in (None, head.number) else None
+        return head if self._next in (None, head.number) or self._is_later(head) else None
 
     def _find_group(self, at: int) -> Generator[Ask, memoryview, tuple[int | None, bool]]:
         """Where the next whole group begins from ``at`` on; whether all before it is zero."""
