@@ -61,4 +61,4 @@ async def test_only_a_few_partitions_begin_in_one_iteration_of_the_event_loop(mo
         monkeypatch.setattr(service.catalog, "load", counted)
         assert not (await service.connect().create("t", partitions=70)).error_code
         assert begun.total() >= 70
-        assert max(begun.values()) <= partitions.FEW_PARTITIONS
+        assert max(begun.values()) <= partitions.WITHOUT_TURNS + partitions.FEW_PARTITIONS

@@ -30,6 +30,9 @@ LOADED_AT_ONCE = 64
 CHANGED_AT_ONCE = 256
 # A change of up to this many partitions waits for no other. Larger ones share the limit above.
 FEW_PARTITIONS = 16
+# So many may be in progress before the next needs a turn. Turns would use up the scheduler's
+# allowance for bursts, and so cost the first requests to a new topic further round trips.
+WITHOUT_TURNS = 32
 PARTITION_US = 3_000  # the CPU time for creating or deleting one on a bucket
 
 Item = TypeVar("Item")
@@ -67,6 +70,7 @@ class Partitions:
         self._scheduler, self._account = scheduler, Account()
         self._room = asyncio.Semaphore(CHANGED_AT_ONCE)
         self._in_line = asyncio.Lock()
+        self._in_progress = 0
         # The keys are a topic's vcid and its new number of partitions.
         self._changing: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
         self._make = make
@@ -145,10 +149,15 @@ class Partitions:
 
         async def in_turn(item: Item) -> Result:
             async with self._room:
-                # All large changes together count as one client of the scheduler.
-                async with self._in_line:
-                    await self._scheduler.turn(Kind.OTHER, PARTITION_US, self._account)
-                return await work(item)
+                self._in_progress += 1
+                try:
+                    if self._in_progress > WITHOUT_TURNS:
+                        # All large changes together count as one client of the scheduler.
+                        async with self._in_line:
+                            await self._scheduler.turn(Kind.OTHER, PARTITION_US, self._account)
+                    return await work(item)
+                finally:
+                    self._in_progress -= 1
 
         is_few = len(items) <= FEW_PARTITIONS
         return await in_pool(work if is_few else in_turn, items, CHANGED_AT_ONCE)
