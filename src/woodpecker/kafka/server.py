@@ -281,7 +281,7 @@ class KafkaServer:
         return len(self._share_sessions)
 
     @property
-    def topic_ids(self) -> int:
+    def cached_ids(self) -> int:
         """The number of topics whose ids are cached."""
         return len(self._identified)
 

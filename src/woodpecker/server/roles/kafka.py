@@ -41,7 +41,7 @@ COUNTS = {
     "handshakes": "further ones, whose handshakes of TLS have not finished",
     "arrivals": "further ones, which wait to be admitted",
     "share_sessions": "members of share groups that have a session, at most one for each connection",
-    "topic_ids": "ids of topics that are cached for Produce and Fetch, at most 50,000",
+    "cached_ids": "ids of topics that are cached for Produce and Fetch, at most 50,000",
 }
 
 _log = logging.getLogger("woodpecker.kafka")
