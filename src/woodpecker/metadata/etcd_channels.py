@@ -18,6 +18,7 @@ from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.forks import keep_after_fork
+from woodpecker.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.runtime.runtime import Runtime
 
 # A failed channel is kept until it has this age, so that an outage causes no flood of handshakes.
@@ -78,6 +79,7 @@ class EtcdChannel:
             if credentials
             else grpc.aio.insecure_channel(endpoint, options=OPTIONS)
         )
+        drain_grpc_wakeups()
         self.made_ms = now_ms
         self.has_failed = False
         self.token: str | None = None

@@ -1,9 +1,10 @@
 """Makes a gRPC server that accepts many calls in one iteration of the event loop.
 
 grpc.aio asks its core for one call at a time, which takes up to four iterations, and it handles only
-one event per iteration on average. On a busy server, calls then expire in the backlog, and their
-retries keep it full. gRPC has no option for either, so this module uses its private methods. Any
-version may change those, so ``grpc_trial.py`` imports and tries it before a server relies on it.
+one event per iteration on average (see ``runtime/grpc_wakeups.py``). On a busy server, calls then
+expire in the backlog, and their retries keep it full. gRPC has no option for either, so this module
+uses its private methods. Any version may change those, so ``grpc_trial.py`` imports and tries it
+before a server relies on it.
 
 The scheduler's short iterations do not replace this, because calls wait in gRPC before they reach
 it, and the members' own calls wait among them. With iterations of 5 ms and 400 concurrent callers,
@@ -14,21 +15,19 @@ module it answered 640, and that call usually took 80 ms.
 from __future__ import annotations
 
 import asyncio
-import gc
-import socket
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
 import grpc
 import grpc.aio
 
+from woodpecker.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.transport.grpc_settings import Options
 
-AT_ONCE, WAKEUP_BYTES = 32, 4096
+AT_ONCE = 32
 
 _cygrpc: Any = import_module("grpc._cython.cygrpc")
 
@@ -40,57 +39,20 @@ def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
     core.runtime = runtime
     server: grpc.aio.Server = object.__new__(import_module("grpc.aio._server").Server)
     vars(server).update(_loop=loop, _server=core)
-    pollers = _pollers()
-    if not pollers and gc.get_freeze_count():
-        # The program has used gRPC and then frozen its objects, which hides them from the search.
-        gc.unfreeze()
-        pollers = _pollers()
-        gc.freeze()
-    core.drained_pollers = sum(_drain_wakeups(one, loop) for one in pollers)
+    core.drains_wakeups = drain_grpc_wakeups()
     return server
 
 
 def is_in_effect(server: grpc.aio.Server) -> bool:
     """Return whether gRPC has used this module's methods, in a server that has answered a call."""
     core: _Core = vars(server)["_server"]
-    return core.has_requested and core.drained_pollers > 0
+    return core.has_requested and core.drains_wakeups
 
 
 def abort(server: grpc.aio.Server) -> None:
     """End the main loop of a server that does not stop, which would keep its process alive."""
     if (calls := getattr(vars(server)["_server"], "_calls", None)) is not None:
         calls.abort()
-
-
-def _pollers() -> list[Any]:
-    return [one for one in gc.get_objects() if type(one) is _cygrpc.PollerCompletionQueue]
-
-
-def _drain_wakeups(poller: Any, loop: asyncio.AbstractEventLoop) -> bool:
-    """Keep the socket empty through which gRPC's thread wakes the loop, or return False.
-
-    The thread writes a byte for each event, but gRPC reads only one in each iteration. About 280 fill
-    the socket, and all calls and streams of the process then stand still for 200 iterations.
-    """
-    ends = [one for one in gc.get_referents(poller) if isinstance(one, socket.socket)]
-    if not ends or any(one.fileno() < 0 for one in ends):
-        return False
-    reader, writer = sorted(ends, key=lambda one: one.getblocking())
-
-    def handle() -> None:
-        # The loop of another thread may take the bytes first, and then handles the events.
-        with suppress(BlockingIOError):
-            reader.recv(WAKEUP_BYTES)
-            # gRPC's handler must find a byte, and then handles all events.
-            writer.send(b"1", socket.MSG_DONTWAIT)
-            poller._handle_events(loop)  # noqa: SLF001  gRPC has no public handler
-
-    # All of gRPC depends on this reader, so a handler that fails must never replace it.
-    with suppress(BlockingIOError):
-        writer.send(b"1", socket.MSG_DONTWAIT)
-    handle()
-    loop.add_reader(reader, handle)
-    return True
 
 
 class _Prompt(asyncio.Future[Any]):
@@ -160,7 +122,7 @@ class _Calls:
 
 class _Core(_cygrpc.AioServer):  # type: ignore[misc]  # gRPC's extension has no types
     runtime: Runtime
-    drained_pollers = 0
+    drains_wakeups = False
     has_requested = False
 
     async def _server_main_loop(self, started: asyncio.Future[bool]) -> None:

@@ -21,6 +21,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
 from woodpecker.rpc.tokens import TokenFunction, check_private, issuer_of
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
+from woodpecker.runtime.grpc_wakeups import drain_grpc_wakeups
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
@@ -142,15 +143,20 @@ class GrpcDialer:
         if self._credentials is not None:
             self._look_at_files()
         self._close_unused([address] if address in self._channels else list(self._channels))
-        channel = self._channels.pop(address, None) or keep_after_fork(
-            grpc.aio.insecure_channel(address, options=self._options)
-            if self._credentials is None
-            else grpc.aio.secure_channel(address, self._credentials, options=self._options)
-        )
+        channel = self._channels.pop(address, None) or self._new_channel(address)
         self._channels[address] = channel
         self._users[channel] += 1
         if self._level is not None:
             self._level.report(self._count_channels)
+        return channel
+
+    def _new_channel(self, address: str) -> grpc.aio.Channel:
+        channel = keep_after_fork(
+            grpc.aio.insecure_channel(address, options=self._options)
+            if self._credentials is None
+            else grpc.aio.secure_channel(address, self._credentials, options=self._options)
+        )
+        drain_grpc_wakeups()
         return channel
 
     def release(self, channel: grpc.aio.Channel) -> None:

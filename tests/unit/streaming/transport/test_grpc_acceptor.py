@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import grpc
 import pytest
 
+from woodpecker.runtime import grpc_wakeups
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import transport
 from woodpecker.streaming.transport import grpc_acceptor, grpc_trial
@@ -82,7 +83,7 @@ async def test_a_server_warns_and_serves_if_the_private_parts_of_grpc_change(
             for name in ("_request_call", "_make_request_call_future"):
                 monkeypatch.delattr(grpc_acceptor._Core, name)
         case "poller":
-            monkeypatch.setattr(grpc_acceptor, "_pollers", list)
+            monkeypatch.setattr(grpc_wakeups, "_pollers", list)
         case "hang":
             monkeypatch.setattr(grpc_trial, "TIMEOUT_S", 0.3)
             monkeypatch.setattr(grpc_acceptor._Calls, "_hand_out", lambda _: None)

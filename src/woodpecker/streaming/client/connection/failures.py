@@ -65,7 +65,7 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
     """Of a batch whose deadline has passed, and every sending of which was refused."""
     late = f"{what}: not written within {timeout_ms / 1000:g} s"
     if refusal is None:
-        return NotWritten(f"{late}: the channel had no leader; send it again")
+        return NotWritten(f"{late}: the channel's leader was busy or missing; send it again")
     if refusal.kind is ErrorCode.LATER:
         return Overloaded(f"{late}: {refusal.message}")
     return NotWritten(f"{late}: {_cause(refusal)}; send it again")
@@ -73,7 +73,7 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
 
 def unknown(refusal: Refusal | None, what: str) -> WoodpeckerError:
     """Of a batch that may be written; ``refusal``: what its last sending met."""
-    because = "the stream to its leader has ended" if refusal is None else _cause(refusal)
+    because = "its leader has not answered" if refusal is None else _cause(refusal)
     if refusal is not None and refusal.kind is ErrorCode.EXPIRED:
         return ProducerExpired(f"{what}: {because}; it is not known whether it was written")
     if refusal is not None and refusal.kind is ErrorCode.STALE_PRODUCER:
