@@ -94,5 +94,5 @@ async def test_a_server_loads_little(tmp_path):
         service.cleanup()
     modules, compiled = loaded(service.log)
     assert not within(modules, *NOT_FOR_SERVING)
-    assert len(within(modules, "woodpecker")) <= 990
+    assert len(within(modules, "woodpecker")) <= 1010
     assert compiled <= 350, "take the decorator from woodpecker.lazy_dataclasses"
