@@ -46,6 +46,7 @@ class Kind(StrEnum):
     PRODUCE = "produce"
     FOLLOW = "follow"  # reading recent messages
     CATCH_UP = "catch_up"
+    JOBS = "jobs"  # giving a native worker its next jobs
     EMPTY_ANSWER = "empty_answer"  # answering a consumer for whom nothing has come
     LARGE = "large"  # the further steps of a request that needs several
     OTHER = "other"
@@ -58,6 +59,7 @@ class Kind(StrEnum):
 WEIGHTS = {
     Kind.BACKGROUND: 32.0,
     Kind.FOLLOW: 16.0,
+    Kind.JOBS: 16.0,
     Kind.PRODUCE: 8.0,
     Kind.GROUP: 4.0,
     Kind.LOGIN: 4.0,

@@ -112,6 +112,49 @@ async def test_idle_consumers_get_their_progress_last():
 
 
 @on_virtual_time
+async def test_a_worker_waits_for_its_next_jobs_but_keeps_and_finishes_those_that_it_has():
+    sent, got = [b"%d" % number for number in range(20)], []
+
+    async def work(jobs):
+        async for job in jobs:
+            got.append((job.payload, job.delivery_count))
+            await asyncio.sleep(3 if len(got) == 1 else 0)
+            await jobs.ack(job)
+            if len(got) == len(sent):
+                return
+
+    async with a_service() as service:
+        channel = await service.native.create_channel("t")
+        async with channel.producer() as producer:
+            await producer.send_many(sent)
+        async with channel.subscribe("q", shared=True, prefetch=2, ack_wait_s=5) as jobs:
+            working = await started(work(jobs))
+            with held(service, Kind.JOBS) as waiting:
+                await asyncio.sleep(30)
+                assert len(waiting) == 1
+                assert 0 < len(got) <= 3
+            await working
+        assert got == [(payload, 1) for payload in sent]
+
+
+@on_virtual_time
+async def test_a_worker_that_waits_for_its_turn_gets_nothing_after_losing_its_permission():
+    async def first_job(channel):
+        async with channel.subscribe("q", shared=True) as jobs:
+            return await anext(aiter(jobs))
+
+    async with a_service() as service, a_users_channel(service) as channel:
+        async with (await service.native.open_channel("t")).producer() as members:
+            await members.send(b"secret")
+        with held(service, Kind.JOBS) as waiting:
+            work = await started(first_job(channel))
+            assert len(waiting) == 1
+            await revoke(service)
+        with pytest.raises(WoodpeckerError, match="no permission"):
+            await work
+
+
+@on_virtual_time
 async def test_the_queued_batches_of_a_stream_keep_their_order():
     sent = [b"%d" % number for number in range(200)]
     async with a_service() as service:

@@ -25,6 +25,7 @@ ADVICE: dict[str, tuple[str, str]] = {
     Kind.FOLLOW: _POLLING,
     Kind.EMPTY_ANSWER: _POLLING,
     Kind.CATCH_UP: ("consumers that catch up", "Limit them with a quota"),
+    Kind.JOBS: ("the jobs of queues", "Raise the workers' prefetch"),
     Kind.LARGE: ("large batches", "Let producers send smaller ones"),
     Kind.BACKGROUND: ("archiving", "Limit the producers with a quota"),
 }

@@ -10,6 +10,7 @@ from msgspec import structs
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.scheduler import Kind
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.access.permissions import Action
@@ -34,6 +35,7 @@ RETRY_MS = 1_000.0
 # New credit waits at most this long for the confirmation that was asked for in the same frame. On a
 # fast disk, the confirmation and the next jobs then share one packet and wake the worker only once.
 CREDIT_WAIT_S = 0.003
+FEED_US = 150  # the time of a delivery on the event loop, and of its acknowledgement
 
 _OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running
 
@@ -109,7 +111,9 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     def __init__(self, leader: PchannelLeader, stream: Stream[WorkDown, WorkUp]) -> None:
         super().__init__(leader, stream, "Work")
         self._seats: dict[int, _Seat] = {}
-        self._starved: dict[int, None] = {}  # workers that wait for room in the outbox
+        self._starved: dict[
+            int, None
+        ] = {}  # workers that wait for a turn, or for room in the outbox
         self._has_starved = asyncio.Event()
         self._tasks = TaskSet(leader.runtime)
         self._most_bytes = leader.settings.stream_credit_bytes  # in the outbox
@@ -357,13 +361,19 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
 
     # --- delivering ---
 
-    def _feed(self, seat: _Seat) -> None:
-        """Give the queue the worker's credit, or withhold it while the outbox is full."""
+    def _feed(self, seat: _Seat, *, has_turn: bool = False) -> None:
+        """Give the queue the worker's credit, unless the outbox or the process is full.
+
+        Only new jobs wait for a turn, so no lock expires behind the server's own queue [C730].
+        """
         if seat.credit_timer is not None:
             seat.stop_timer()
         credit = max(0, seat.total - seat.sent)
         burst_bytes = min(BURST_BYTES, self._outbox.memory.portion_bytes)
-        if credit and self._outbox.size_bytes >= burst_bytes:
+        if credit and (
+            self._outbox.size_bytes >= burst_bytes
+            or not (has_turn or self._start_at_once(Kind.JOBS, FEED_US))
+        ):
             self._starve(seat)
             credit = 0
         seat.left_bytes = burst_bytes
@@ -380,12 +390,14 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             await self._outbox.wait_below(burst_bytes)
             if self._outbox.size_bytes >= burst_bytes:  # the stream is ending
                 return
+            if self._starved and not self._start_at_once(Kind.JOBS, FEED_US):
+                await self._wait_for_turn(Kind.JOBS, FEED_US)
             # One at a time, so that a worker that starves again goes to the back of the line.
             if (number := next(iter(self._starved), None)) is None:
                 self._has_starved.clear()
             else:
                 del self._starved[number]
-                self._feed(self._seats[number])
+                self._feed(self._seats[number], has_turn=True)
 
     def _deliver(self, number: int, handouts: Sequence[Handout]) -> None:
         seat = self._seats[number]
