@@ -1,0 +1,32 @@
+"""Applies the manual's table for sizing to a fleet."""
+
+import re
+from pathlib import Path
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/members.md"
+
+
+def rows():
+    """Returns the numbers in each row of the table, of which the first is the rate to plan with."""
+    table = PAGE.read_text(encoding="utf-8").split("\n## Sizing\n")[1].split("\n\n")[1]
+    cells = (line.strip("| ").split(" | ", 1) for line in table.splitlines()[2:])
+    return {
+        name: [int(number.replace(",", "")) for number in re.findall(r"\d[\d,]*", rest)]
+        for name, rest in cells
+    }
+
+
+def predicted_cores(fleet):
+    table = rows()
+    megabytes = fleet.rate * fleet.size_bytes / 1e6
+    most_requests, requests_of_one, *_ = table["Producers' requests"]
+    requests = min(fleet.rate, fleet.producers * requests_of_one)
+    new_clients = fleet.producers / fleet.life_s if fleet.life_s else 0
+    return (
+        max(megabytes / table["Megabytes written"][0], fleet.rate / table["Messages written"][0])
+        + megabytes * (fleet.groups - 1) / table["Megabytes read by further groups"][0]
+        + requests / most_requests
+        + min(fleet.rate, requests * fleet.partitions) / table["Batches"][0]
+        + (fleet.groups * fleet.members + fleet.idle) / table["Consumers"][0]
+        + new_clients / table["New clients"][1 if fleet.tls else 0]
+    )
