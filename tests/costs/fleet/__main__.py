@@ -59,6 +59,7 @@ def parse():
     add("case", choices=FLEETS)
     add("--clients", choices=("franz", "librdkafka", "java", "own", "native"), default="franz")
     add("--release", metavar="COMMIT", help="run the server of this commit")
+    add("--upgrade", action="store_true", help="in place of the kill, upgrade from --release")
     add("--peer", action="store_true", help="also measure Apache Kafka")
     add("--only-peer", action="store_true", help="measure only Apache Kafka")
     add("--mode", choices=("object", "quorum"), default="object")
@@ -126,6 +127,7 @@ def main():
             has_peer=given.peer or given.only_peer,
             has_check=not given.no_check,
             checkouts=[] if given.only_peer else [checkout],
+            has_upgrade=given.upgrade,
             up_flags=given.up_flag,
             wrapper=wrapper,
         )

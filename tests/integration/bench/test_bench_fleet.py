@@ -69,6 +69,16 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
 
 @pytest.mark.slow
 @needs_go
+@pytest.mark.parametrize("mode", ["object", "quorum"])
+def test_every_message_is_right_after_a_rolling_upgrade(mode, tmp_path):
+    fleet = "--producers 100 --rate 500 --partitions 24 --idle 200 --life 30 --servers 3 --tls"
+    upgrade = f"--release c91a35ef --upgrade --mode {mode} --kill-at 10 --seconds 120"
+    _, whole = run_with_real_clients(f"failover {fleet} {upgrade}", tmp_path)
+    assert (whole["failed"], whole["unacked"]) == (0, 0)
+
+
+@pytest.mark.slow
+@needs_go
 @pytest.mark.parametrize(
     "case",
     [

@@ -129,6 +129,7 @@ class FleetPlan:
         program: the command that plays the clients.
         guest: a command that plays a few of them instead, because its clients are costly.
         checkouts: the source trees whose servers are measured in turn. None is this one.
+        has_upgrade: in place of the kill, this version replaces the servers one at a time.
         up_flags: further arguments of ``woodpecker up``.
         wrapper: a command through which each server runs, for example to limit its CPU time.
     """
@@ -140,6 +141,7 @@ class FleetPlan:
     has_peer: bool = False
     has_check: bool = True
     checkouts: Sequence[Path | None] = (None,)
+    has_upgrade: bool = False
     up_flags: Sequence[str] = ()
     wrapper: Sequence[str] = ()
 
@@ -152,6 +154,8 @@ class FleetPlan:
         check_checkouts([one for one in self.checkouts if one])
         if self.has_peer and self.fleet.servers > 1:
             raise InvalidRequest("Kafka runs as one node: leave out --peer, or set servers to 1")
+        if self.has_upgrade and (self.has_peer or not self.fleet.kill_at_s):
+            raise InvalidRequest("an upgrade begins at kill-at: give that, and leave out --peer")
         if self.has_peer and self.is_native:
             raise InvalidRequest("Kafka serves no native clients: leave out --peer or --client")
         if self.is_quorum and 1 < self.fleet.servers < QUORUM_SERVERS:

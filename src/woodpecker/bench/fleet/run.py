@@ -199,6 +199,7 @@ class _Watch:
     ) -> None:
         self._servers, self._programs, self._probes = servers, programs, probes
         self._fleet, self._has_guest = plan.fleet, bool(plan.guest)
+        self._restart = servers.upgrade if plan.has_upgrade else servers.kill_and_restart
         self._steady = programs[:-1] if plan.fleet.excess_rate else programs
         self._samples: list[Sample] = []
         self._begun = now()
@@ -273,7 +274,7 @@ class _Watch:
 
     async def _kill(self) -> None:
         await self._until(self._fleet.kill_at_s)
-        await self._servers.kill_and_restart()
+        await self._restart()
 
     async def _exceed(self) -> None:
         if self._fleet.excess_rate:

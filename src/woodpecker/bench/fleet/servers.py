@@ -57,6 +57,8 @@ class Servers:
         self.site, self.folder = Site(brokers=""), folder
         self.members: list[str] = []
         self.processes: list[Process] = []
+        self.command: list[str] = []  # this version's, with the store
+        self.upgraded: list[tuple[Sequence[str], int]] = []  # how this version starts each server
         self._stack = stack
         self._logs: dict[Process, Path] = {}
         self._last: tuple[Sequence[str], int] = ((), 0)
@@ -81,6 +83,17 @@ class Servers:
         _kill(process := self.processes.pop())
         await process.wait()
         await self.start(*self._last)
+
+    async def upgrade(self) -> None:
+        """Replace each server with this version, as the manual says to. Raises: Unavailable."""
+        for argv, port in self.upgraded:
+            self.use()
+            (process := self.processes.pop(0)).terminate()
+            if await process.wait():
+                raise Unavailable(f"a server has ended with code {process.returncode} on SIGTERM")
+            await self.start(argv, port)
+            await asyncio.sleep(SETTLE_S)
+        await _output_of(self.command, "cluster", "upgrade")
 
     def use(self) -> dict[str, float]:
         """Return what all servers have used together. Raises: Unavailable: one has ended."""
@@ -112,11 +125,17 @@ async def woodpecker(
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(open_target(target.url))
         folder = Path(stack.enter_context(TemporaryDirectory(dir=target.directory)))
-        servers, command = Servers(stack, folder), [*source, *WOODPECKER, "--store", store.url]
+        servers = Servers(stack, folder)
+        servers.command = [*WOODPECKER, "--store", store.url]
         ports, tls = [free_port() for _ in range(count)], {}
         if plan.fleet.tls:
             certificate, key = _make_certificate(folder)
             tls = {"tls-cert": str(certificate), "tls-key": str(key)}
+            if count > 1:
+                # Members and commands are clients of the other members.
+                tls["client-certificates"] = "off"
+                servers.command[:0] = ["env", f"WOODPECKER_TLS_CA={certificate}"]
+        command = [*source, *servers.command]
         for number, port in enumerate(ports):
             flags = {"port": str(free_port()), "kafka": f"{HOST}:{port}", **tls}
             servers.members.append(f"{HOST}:{flags['port']}")
@@ -124,8 +143,9 @@ async def woodpecker(
                 flags |= {"advertise": HOST, "name": f"member-{number}"}
             if plan.is_quorum:
                 flags |= {"dir": str(folder / str(number)), "journal-port": str(free_port())}
-            argv = [*plan.wrapper, *command, "up", *as_arguments(flags), *plan.up_flags]
-            await servers.start(argv, port)
+            up = ["up", *as_arguments(flags), *plan.up_flags]
+            servers.upgraded.append(([*plan.wrapper, *servers.command, *up], port))
+            await servers.start([*plan.wrapper, *command, *up], port)
         await asyncio.sleep(SETTLE_S if count > 1 else 0)
         if plan.is_quorum:
             await _output_of(command, "cluster", "mode", "quorum", "--yes")
