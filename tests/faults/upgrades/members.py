@@ -68,8 +68,7 @@ async def rolling_upgrade(run):
     mixed = Backup(run, cluster, load, "mixed-backup")
     caveat = await mixed.take_amid_writes()
     assert ("not one moment" in caveat) == (level < CUTS), caveat
-    if level < LEVEL:
-        assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
+    assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
     await roll(run, others)
     if level < LEVEL:
         standby = await start_released_standby(run, cluster)

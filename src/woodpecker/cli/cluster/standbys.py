@@ -1,21 +1,27 @@
-"""Finds the coordinators on standby that are too old for ``woodpecker cluster upgrade``."""
+"""Finds the standbys and the members that are too old for ``woodpecker cluster upgrade``."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from woodpecker.app.dialing import make_dialer
 from woodpecker.cli.common.stream_session import access_from_store
 from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.rpc.credentials import Access
+from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.features import check_members, find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
+from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.store_proof import ProvenDialer
+
+# Earlier versions are refused for their feature level.
+WITHOUT_NOTES = "0.4."
 
 
 async def check_standbys(client: Client, access: Access) -> None:
@@ -33,13 +39,10 @@ async def check_standbys(client: Client, access: Access) -> None:
     if not leader or await find_level(records) >= LEVEL:
         return
     try:
-        older = await _ask(client, access, records, leader)
+        async with _dialer(client, access, records) as dialer:
+            older = await ReachabilityProbe(records, dialer, "").older_standbys(leader)
     except (Refused, WoodpeckerError) as error:
-        print(
-            f"woodpecker: coordinators on standby were not checked, because the coordinator at "
-            f"{leader} could not be asked: {error}",
-            file=sys.stderr,
-        )
+        _warn("coordinators on standby", leader, error)
         return
     if older:
         named = [address for address in older if address]
@@ -50,13 +53,49 @@ async def check_standbys(client: Client, access: Access) -> None:
         )
 
 
-async def _ask(
-    client: Client, access: Access, records: StreamRecords, leader: str
-) -> Sequence[str]:
+async def check_releases(client: Client, access: Access) -> None:
+    """Ask the coordinator whether a member runs that knows the level, but writes no notes [C630].
+
+    A killed member's record still says that it is up, so the store alone cannot tell.
+
+    Raises: InvalidRequest: one does.
+    """
+    env = client.environment
+    records = StreamRecords(env.catalog.store, env.runtime)
+    nodes = (stored.record for stored in (await records.all(NODES)).values())
+    older = {node.node for node in nodes if node.is_up and node.version.startswith(WITHOUT_NOTES)}
+    leading = (await records.load(COORDINATOR)).record
+    if not (older and leading and leading.holder):
+        return
+    try:
+        async with _dialer(client, access, records) as dialer:
+            state = await dialer.endpoint(leading.address).call(DescribeCluster())
+    except (Refused, WoodpeckerError) as error:
+        _warn("older members", leading.address, error)
+        return
+    if running := sorted(node.node for node in state.nodes if node.is_alive and node.node in older):
+        raise InvalidRequest(
+            f"nodes {', '.join(running)} still run 0.4, which does not write the notes that a "
+            "repair needs: upgrade them first"
+        )
+
+
+def _warn(unchecked: str, leader: str, error: Exception) -> None:
+    print(
+        f"woodpecker: {unchecked} were not checked, because the coordinator at {leader} could not "
+        f"be asked: {error}",
+        file=sys.stderr,
+    )
+
+
+@asynccontextmanager
+async def _dialer(
+    client: Client, access: Access, records: StreamRecords
+) -> AsyncIterator[ProvenDialer]:
     runtime = client.environment.runtime
     dialer = make_dialer(runtime, await access_from_store(client, access))
     proven = ProvenDialer(dialer, records.store, runtime, "")
     try:
-        return await ReachabilityProbe(records, proven, "").older_standbys(leader)
+        yield proven
     finally:
         await proven.close()
