@@ -179,6 +179,12 @@ def test_subscriptions_show_their_partitions(cli):
     )
 
 
+def test_a_creation_of_several_channels_that_fails_does_not_claim_to_have_done_nothing(cli):
+    cli.ok("channel", "create", "taken")
+    assert "may have been created" in cli.fails(5, "channel", "create", "before", "taken")
+    assert "may have been created" not in cli.fails(5, "channel", "create", "taken")
+
+
 def test_what_exist_ok_leaves_as_it_is_is_named(cli):
     options = ("--partitions", "2", "--own-log", "--retention-age-s", "7d", "--attribute", "a=1")
     for _ in range(2):

@@ -94,6 +94,8 @@ def test_settings_change_a_fleet():
         ("--fleet idle=1", "choose one of ordinary"),
         ("--load crowd --fleet idlers=1", "choose from producers"),
         ("--load crowd --fleet idle=many", "give a whole number"),
+        ("--load crowd --fleet warm-up=10s", "no value for warm-up"),
+        ("--load crowd --keep 2MiB", "--keep does not apply"),
         ("--load crowd --fleet rate=nan", "give a finite number"),
         ("--load crowd --fleet groups=0", "of at least 1"),
         ("--load crowd --rate 5", "give --fleet rate=N"),

@@ -93,6 +93,7 @@ class Fleet:
 
 # The attributes by the names that users give.
 SETTINGS = {re.sub("_(s|bytes)$", "", f.name).replace("_", "-"): f.name for f in fields(Fleet)}
+_NAMES = {attribute: name for name, attribute in SETTINGS.items()}
 _BOUNDS: dict[str, tuple[float, float]] = {
     **dict.fromkeys(("producers", "rate", "partitions", "groups", "members"), (1, inf)),
     "excess-producers": (1, inf),
@@ -252,4 +253,6 @@ def _parsed(owner: type[Fleet | Job], name: str, text: str) -> Any:  # noqa: ANN
     try:
         return parse(text)
     except ValueError:
-        raise InvalidRequest(f"{text!r} is no value for {name}: give {wanted}") from None
+        raise InvalidRequest(
+            f"{text!r} is no value for {_NAMES.get(name, name)}: give {wanted}"
+        ) from None

@@ -25,7 +25,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
 from woodpecker.core.text import decode_text, lines_of_text, one_line
-from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel as ClientChannel
@@ -170,7 +170,12 @@ def create(
     }
 
     async def work(client: StreamingClient) -> None:
-        channels = await client.create_channels(names, exist_ok=exist_ok, **wanted)
+        try:
+            channels = await client.create_channels(names, exist_ok=exist_ok, **wanted)
+        except WoodpeckerError as error:
+            if len(names) > 1 and not isinstance(error, InvalidRequest):
+                error.args = (f"{error}; other channels of the list may have been created",)
+            raise
         for channel in channels if exist_ok else ():
             differs = _differences(channel, wanted)
             differs["compact"] = not policy.is_met(compaction, channel.compaction)

@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.times import amount
 from woodpecker.cli.dev.bench_run import (
     Run,
     draw,
@@ -151,7 +152,12 @@ RecordSize = Annotated[
     int | None, typer.Option(min=16, max=900_000, metavar="BYTES", help="The size of a record.")
 ]
 TopicLimit = Annotated[
-    int | None, typer.Option(min=1 << 20, metavar="BYTES", help="Limit the topic to this size.")
+    int | None,
+    typer.Option(
+        parser=amount("_bytes", 1 << 20),
+        metavar="N|10GB",
+        help="Limit the topic to this size, which is at least 1MiB.",
+    ),
 ]
 ReadSeconds = Annotated[
     float,

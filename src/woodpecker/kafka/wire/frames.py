@@ -22,6 +22,7 @@ _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the cl
 _CORRELATION = struct.Struct(">ii")
 
 _Codec = tuple[Api, Callable[[memoryview, int], object] | None, Callable[[list[Part], Any], None]]
+SCRAM_START = b"n,,"
 _codecs: dict[tuple[int, int], _Codec] = {}  # by key and version
 
 
@@ -58,6 +59,8 @@ def read_request(data: memoryview) -> Request:
         raise Malformed(f"a request of {len(data)} bytes") from None
     at = _HEAD.size if size == -1 else _HEAD.size + size
     if not _HEAD.size <= at <= len(data):
+        if data[:3] == SCRAM_START:
+            raise Malformed("a login without a SaslHandshake: let the client send ApiVersions")
         raise Malformed(f"a client id of {size} bytes in a request of {len(data)}")
     client = str(data[_HEAD.size : at], "utf-8", "replace")
     api, read, _ = _codecs.get((key, version)) or _codec_of(key, version, client)

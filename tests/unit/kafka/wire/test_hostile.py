@@ -126,3 +126,8 @@ def test_newer_clients_are_told_the_versions_in_the_oldest_form():
     ranges = [struct.unpack_from(">hhh", answer, 14 + 6 * n) for n in range(count)]
     assert (18, 0, 2) in ranges
     assert (0, 0, 8) in ranges  # librdkafka compresses only where Produce begins at 0
+
+
+def test_a_login_without_its_handshake_is_named():
+    with pytest.raises(Malformed, match="without a SaslHandshake"):
+        read_request(memoryview(b"n,,n=shop,r=nonce-of-a-client"))
