@@ -111,9 +111,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     def __init__(self, leader: PchannelLeader, stream: Stream[WorkDown, WorkUp]) -> None:
         super().__init__(leader, stream, "Work")
         self._seats: dict[int, _Seat] = {}
-        self._starved: dict[
-            int, None
-        ] = {}  # workers that wait for a turn, or for room in the outbox
+        self._starved: dict[int, None] = {}  # workers that wait for a turn or for the outbox
         self._has_starved = asyncio.Event()
         self._tasks = TaskSet(leader.runtime)
         self._most_bytes = leader.settings.stream_credit_bytes  # in the outbox
