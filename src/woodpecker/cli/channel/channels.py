@@ -170,12 +170,7 @@ def create(
     }
 
     async def work(client: StreamingClient) -> None:
-        try:
-            channels = await client.create_channels(names, exist_ok=exist_ok, **wanted)
-        except WoodpeckerError as error:
-            if len(names) > 1 and not isinstance(error, InvalidRequest):
-                error.args = (f"{error}; other channels of the list may have been created",)
-            raise
+        channels = await _create_all(client, names, {"exist_ok": exist_ok, **wanted})
         for channel in channels if exist_ok else ():
             differs = _differences(channel, wanted)
             differs["compact"] = not policy.is_met(compaction, channel.compaction)
@@ -186,6 +181,17 @@ def create(
         _print_created(session, channels, is_one=is_one)
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)
+
+
+async def _create_all(
+    client: StreamingClient, names: list[str], options: dict[str, Any]
+) -> list[ClientChannel]:
+    try:
+        return await client.create_channels(names, **options)
+    except WoodpeckerError as error:
+        if len(names) > 1 and not isinstance(error, InvalidRequest):
+            error.args = (f"{error}; other channels of the list may have been created",)
+        raise
 
 
 def _differences(channel: ClientChannel, wanted: dict[str, Any]) -> dict[str, bool]:
