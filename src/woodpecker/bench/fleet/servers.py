@@ -85,7 +85,7 @@ class Servers:
         await self.start(*self._last)
 
     async def upgrade(self) -> None:
-        """Replace each server with this version, as the manual says to. Raises: Unavailable."""
+        """Restart each server with this version, and upgrade the store. Raises: Unavailable."""
         for argv, port in self.upgraded:
             self.use()
             (process := self.processes.pop(0)).terminate()
