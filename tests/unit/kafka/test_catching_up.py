@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, service_on
@@ -12,6 +13,7 @@ from tests.unit.kafka.test_fetch import fetch
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
+from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -56,9 +58,9 @@ def after_a_restart(work, partitions=PARTITIONS):
     return run_model(whole)
 
 
-async def catch_up(client, offsets, ends):
+async def catch_up(client, offsets, ends, **options):
     while any(offset < ends[index] for index, offset in offsets.items()):
-        for one in await fetch(client, offsets, wait_ms=500):
+        for one in await fetch(client, offsets, wait_ms=500, **options):
             assert not one.error_code
             data = memoryview(one.records[0])
             for begin in range(0, len(data), len(DATA)):
@@ -75,6 +77,20 @@ def test_the_log_is_read_about_once(partitions, followed):
         return (bucket.traffic() - before).bytes["get"]
 
     assert 0.8 < after_a_restart(work, partitions) / (BATCHES * len(DATA)) < 1.5
+
+
+@pytest.mark.deep
+def test_small_fetches_read_the_log_about_once_with_the_smallest_cache(monkeypatch):
+    monkeypatch.undo()
+    settings = replace(standalone.BUCKET_SETTINGS, tail_bytes=1 << 20)
+    monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
+
+    async def work(bucket, client, ends):
+        before = bucket.traffic()
+        await catch_up(client, {0: 0}, ends, partition_max_bytes=4 * len(DATA))
+        return (bucket.traffic() - before).bytes["get"]
+
+    assert 0.8 < after_a_restart(work, 1) / (BATCHES * len(DATA)) < 1.5
 
 
 @pytest.mark.deep

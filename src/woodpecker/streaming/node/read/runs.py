@@ -22,6 +22,8 @@ from woodpecker.streaming.node.read.sharing import SharedLists
 from woodpecker.streaming.node.read.tail import TailBudget
 
 RUN_BYTES = 2 << 20
+# A run that the caches cannot keep would be read again for each small fetch from it.
+FEWEST_CACHED_RUNS = 4
 CACHE_BYTES = 32 << 20  # the share of the node's budget that one log's runs may use
 PIECE_OVERHEAD_BYTES = 1_000  # the measured cost of a log batch beyond its entries
 BLOCK_OVERHEAD_BYTES = 1_500  # the same for a block, which in a slow log has a single batch
@@ -252,8 +254,9 @@ class Runs:
         reader = self._readers.pop(seq, None) or self._log.read_batches(seq)
         pieces: list[LogBatch] = []
         end, size = seq, 0
+        most_bytes = min(RUN_BYTES, self._budget.room_bytes // FEWEST_CACHED_RUNS + 1)
         try:
-            while end < visible and size < RUN_BYTES:
+            while end < visible and size < most_bytes:
                 batch = await anext(reader)
                 before = len(pieces)
                 pieces.extend(pieces_of(batch, self._log.name))
