@@ -132,7 +132,7 @@ async def check_gaps(trial, handle):
             is_warned = any("from tick" in one.getMessage() for one in heard.buffer)
             removed = partition.entries[offsets[partition.number] : partition.start]
             missed = [one for one in removed if one.state == COMMITTED]
-            missed = [one for one in missed if one.removed_by != "compaction"]
+            missed = [one for one in missed if not one.may_have_gone_by_compaction]
             require(is_warned or not missed, "a reader at a tick is not warned of a gap", missed)
             may_be_removed = partition.start or any(one.may_expire for one in partition.entries)
             require(may_be_removed or not is_warned, "a reader is warned without a gap", tick)

@@ -87,6 +87,12 @@ class Entry:
     def must_be_kept(self):
         return self.is_kept and not self.may_expire and not self.may_be_compacted
 
+    @property
+    def may_have_gone_by_compaction(self):
+        # If both were due, nothing shows whether compaction came before the start passed it.
+        is_open = self.removed_by == "retention" and self.may_be_compacted
+        return is_open or self.removed_by == "compaction"
+
     def __repr__(self):
         return repr(self.row)
 

@@ -28,6 +28,10 @@ CASES = {
         "Setup(eager_archive=True, mode='quorum'); Send(how='delete', keys='ab'); DeleteRecords(); "
         "Split(); Read(reader='gaps')"
     ),
+    "a tombstone that is compacted just before it expires leaves no gap": (
+        "Setup(eager_archive=True, retention_age_s=20); SetCompaction(); Chain(); Take(); "
+        "Send(how='delete'); Wait(seconds=30); Read(reader='gaps')"
+    ),
     "a copier still updates a group's offset after a restore": (
         "Setup(); Mirror(); Copy(); CopyOffset(lag=1); Restore(); CopyOffset()"
     ),
