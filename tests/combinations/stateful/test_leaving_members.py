@@ -13,11 +13,12 @@ from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
 from woodpecker.testing.internal.kafka_sim.client import GROUP, Failed, SimClient
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger
 
-MEMBERS = 200
+MEMBERS, APART_S = 200, 0.000_3
+REFUSED = "ConsumerHeartbeatRequest: NOT_COORDINATOR"
 
 
 class LeaveDuringMoves:
-    """Members leave 0.1 ms apart, so that some meet each step of the handover."""
+    """Members leave in quick succession, so that some meet each step of the handover."""
 
     async def run(self, trial):
         cluster = trial.cluster
@@ -34,14 +35,18 @@ class LeaveDuringMoves:
             await clients[number].to_coordinator(GROUP, "billing", request)
 
         async def leave(number):
-            await asyncio.sleep(number / 10_000)
+            await asyncio.sleep(number * APART_S)
             # Clients give up at any error that is not retriable.
             with suppress(Failed):
                 await heartbeat(number, LEAVE)
 
         await asyncio.gather(*(heartbeat(number, JOIN) for number in range(MEMBERS)))
-        await asyncio.gather(cluster.move("p0"), *map(leave, range(MEMBERS)))
-        assert cluster.town.coverage["ConsumerHeartbeatRequest: NOT_COORDINATOR"]
+        refusals = cluster.town.coverage[REFUSED]
+        leaving = asyncio.gather(*map(leave, range(MEMBERS)))
+        await asyncio.sleep(MEMBERS * APART_S / 4)
+        await asyncio.gather(cluster.move("p0"), leaving)
+        refusals = cluster.town.coverage[REFUSED] - refusals
+        assert 0 < refusals < MEMBERS, "the handover must begin while the members leave"
         await cluster.move("p0")
         for number in range(MEMBERS):
             with pytest.raises(Failed, match="UNKNOWN_MEMBER_ID"):
