@@ -17,9 +17,9 @@ from tests.costs.sizing.rates import predicted_cores
 from woodpecker.bench.fleet.plan import Fleet
 
 FLEETS = (
-    "producers=100 rate=3000 size=500 partitions=50 groups=2 idle=200",
-    "producers=8 rate=8000 size=2000 partitions=24 groups=1",
-    "producers=200 rate=1000 size=300 partitions=30 groups=3 idle=600 life=10 tls=true warm-up=20",
+    "producers=50 rate=5000 size=1000 partitions=12 groups=2 idle=100",
+    "producers=300 rate=600 size=400 partitions=100 groups=1 idle=400 tls=true warm-up=20",
+    "producers=30 rate=4000 size=4000 partitions=48 groups=3 life=5",
 )
 TOLERANCE = 0.3
 

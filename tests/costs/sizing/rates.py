@@ -19,14 +19,16 @@ def rows():
 def predicted_cores(fleet):
     table = rows()
     megabytes = fleet.rate * fleet.size_bytes / 1e6
-    most_requests, requests_of_one, *_ = table["Producers' requests"]
-    requests = min(fleet.rate, fleet.producers * requests_of_one)
+    requests = min(fleet.rate, fleet.producers * table["Producers' requests"][2])
+    batches = min(fleet.rate, fleet.producers * fleet.partitions * table["Batches"][1])
     new_clients = fleet.producers / fleet.life_s if fleet.life_s else 0
+    with_tls = int(fleet.tls)
     return (
         max(megabytes / table["Megabytes written"][0], fleet.rate / table["Messages written"][0])
         + megabytes * (fleet.groups - 1) / table["Megabytes read by further groups"][0]
-        + requests / most_requests
-        + min(fleet.rate, requests * fleet.partitions) / table["Batches"][0]
-        + (fleet.groups * fleet.members + fleet.idle) / table["Consumers"][0]
-        + new_clients / table["New clients"][1 if fleet.tls else 0]
+        + requests / table["Producers' requests"][with_tls]
+        + batches / table["Batches"][0]
+        + (fleet.groups * fleet.members + fleet.idle) / table["Consumers"][with_tls]
+        + new_clients / table["New clients"][with_tls]
+        + float(re.search(r"Add ([\d.]+) for the work", PAGE.read_text(encoding="utf-8"))[1])
     )
