@@ -197,7 +197,10 @@ async def producers(broker, topic):
     for number in range(1, 8):
         await told.produce("fills", batch(producer=key, epoch=1, sequence=number))
     await told.produce("long forgotten", batch(producer=key, epoch=1, sequence=0))
-    await told.produce("wraps", batch(2, producer=key + 1, epoch=0, sequence=0x7FFFFFFF))
+    # Only Woodpecker makes an unknown producer retry [C770], so the second answers are compared.
+    wrapping = batch(2, producer=key + 1, epoch=0, sequence=0x7FFFFFFF)
+    await Told(broker, topic).produce("is unknown", wrapping)
+    await told.produce("wraps", wrapping)
     await told.produce("wrapped", batch(producer=key + 1, epoch=0, sequence=1))
     return told.all
 

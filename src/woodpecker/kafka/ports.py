@@ -213,7 +213,7 @@ class Connection:
     """Keeps the batches of one connection's producers in order. Create one for each connection.
 
     Attributes:
-        refused: Maps (vcid, producer id) to the (epoch, sequence) of the first batch that got a
+        refused: Maps (vcid, producer id) to the (epoch, sequence) of the oldest batch that got a
             retriable error. Later batches are refused too, until it is retried or a new epoch begins.
         watchers: Are called when outcomes have become known. They must not raise or produce a batch.
     """

@@ -85,7 +85,10 @@ async def test_an_idle_topic_gives_its_sessions_back_and_their_producers_continu
         assert len(leader.sequencer.fold.kafka_sessions) == 40
         await leader.runtime.sleep_ms(60_000)
         assert len(leader.sequencer.fold.kafka_sessions) == 9
-        assert await partition.produce(new_batch(b"v", producer=0, sequence=1), Connection()) == 40
+        batch, connection = new_batch(b"v", producer=0, sequence=1), Connection()
+        with pytest.raises(KafkaRefusal, match="must first retry"):
+            await partition.produce(batch, connection)
+        assert await partition.produce(batch, connection) == 40
 
 
 @on_virtual_time

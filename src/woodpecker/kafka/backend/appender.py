@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from itertools import accumulate
+from math import inf
 from typing import Any
 
 from msgspec.structs import asdict
@@ -19,6 +20,7 @@ from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
+from woodpecker.streaming.core.offsets import comes_after
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.write.admission import SPARED_SHARE, Refuse
@@ -287,7 +289,9 @@ class BatchAppender:
         if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
             return
         key = sent.vcid, records.producer
-        if key not in held or held[key][0] < records.epoch:
+        epoch, sequence = held.get(key, (-inf, 0))
+        is_older = epoch == records.epoch and comes_after(sequence, records.sequence)
+        if epoch < records.epoch or is_older:
             held[key] = records.epoch, records.sequence
 
 

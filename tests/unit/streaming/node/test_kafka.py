@@ -109,7 +109,8 @@ async def test_a_repeat_gets_its_first_offset_a_gap_and_an_old_epoch_are_refused
             except KafkaRefusal as error:
                 return error.reason
 
-        assert await send(b"a", b"b", sequence=7) == 0, "an unknown one may begin anywhere"
+        assert await send(b"a", b"b", sequence=7) is Error.LEADER_NOT_AVAILABLE
+        assert await send(b"a", b"b", sequence=7) == 0, "an unknown one's retry may begin anywhere"
         assert await send(b"c", sequence=9) == 2
         assert await send(b"a", b"b", sequence=7) == 0
         assert await send(b"x", sequence=6) is Error.OUT_OF_ORDER_SEQUENCE_NUMBER

@@ -6,6 +6,10 @@ forgotten. A number below that beginning is a gap, and is never reported as writ
 first batch may have been refused temporarily and its second accepted. To keep the order on one
 connection, ``held_back`` makes later batches wait for the refused one.
 
+[C770] A session begins at a sequence number other than 0 only with a batch that this connection
+has refused before. A client may send a new batch while an earlier one is with the old leader, but
+it retries its oldest batch first.
+
 [C694] A producer that has to wait for its session is told so at once. That says nothing about the
 log, so it needs neither a durable write nor a proof of ownership.
 """
@@ -15,7 +19,7 @@ from __future__ import annotations
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.offsets import KafkaSession, follows
+from woodpecker.streaming.core.offsets import KafkaSession, comes_after, follows
 from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import TABLE_FULL_MS, Refuse, write_refusal
 from woodpecker.streaming.core.write.session_room import crowding
@@ -57,7 +61,7 @@ def validate_records(
 
     Args:
         over_quota: why a quota on stored bytes keeps the batch out, if one does.
-        held_back: the epoch and sequence number of this producer's first batch that was refused
+        held_back: the epoch and sequence number of this producer's oldest batch that was refused
             temporarily on the same connection.
         ahead_max_ms: how far a record's time may be ahead of the tick or ``wall_us``, whichever is
             later. Ticks lag behind the wall clock for some seconds after it has jumped.
@@ -97,14 +101,24 @@ def _reason_to_wait(
     """Return why a batch may not start a session now. A channel that is gone is refused later."""
     if vcid not in fold.vchannels:
         return None
-    if held_back is not None and held_back[0] == records.epoch and held_back[1] != records.sequence:
+    if held_back and held_back[0] == records.epoch and comes_after(records.sequence, held_back[1]):
         text = (
             f"Kafka producer {records.producer}: sequence {held_back[1]} was refused temporarily "
             "and must be sent again first"
         )
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
-    if (held := crowding(fold, vcid, tick=tick, memory_room=room)) is None:
-        return None
+    if (held := crowding(fold, vcid, tick=tick, memory_room=room)) is not None:
+        return _crowded(fold, vcid, held)
+    if records.sequence and held_back != (records.epoch, records.sequence):
+        text = (
+            f"Kafka producer {records.producer} is not known here and begins at sequence "
+            f"{records.sequence}, so it must first retry its oldest batch. Clients do that themselves"
+        )
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
+    return None
+
+
+def _crowded(fold: Fold, vcid: int, held: int) -> Refusal:
     text = (
         f"new producers of topic {fold.vchannels[vcid].topic!r} have to wait: {held} producers, "
         f"counted per partition, have written to it in the last "

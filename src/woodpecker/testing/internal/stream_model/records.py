@@ -47,6 +47,7 @@ class Sent(NamedTuple):
     )
     offset: int = -1  # in the answer
     is_done: bool = False
+    is_new: bool = False  # it has never been sent, and need not wait for earlier batches
 
 
 class State(NamedTuple):
@@ -80,7 +81,13 @@ RULES = Rules()
 
 def forgets_refused(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
     """Mutant: what follows a batch that was refused for the moment is taken."""
-    return validate_records(fold, vcid, records, **{**more, "held_back": None})
+    return validate_records(fold, vcid, records, **{**more, "held_back": (0, records.sequence)})
+
+
+def begins_anywhere(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
+    """Mutant: any batch starts a session, unless this connection has had one refused."""
+    judge = validate_records if more["held_back"] else forgets_refused
+    return judge(fold, vcid, records, **more)
 
 
 def written_before(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
@@ -116,11 +123,12 @@ class Setup:
     cuts: int = 0
     refusals: int = 0
     commits: int = 0
+    is_eager: bool = False  # new batches go to any owner, wherever the earlier ones are
 
     def __str__(self) -> str:
         return (
             f"{self.owners} owners, {self.batches} batches, {self.cuts} cuts, {self.refusals} refusals, "
-            f"{self.commits} commits"
+            f"{self.commits} commits{', an eager producer' if self.is_eager else ''}"
         )
 
 
@@ -139,7 +147,7 @@ class RecordsModel(Model[State]):
             State(
                 log=log,
                 owners=(Owner(log, log),),
-                batches=(Sent(),) * self.setup.batches,
+                batches=(Sent(is_new=self.setup.is_eager),) * self.setup.batches,
                 shown=log,
                 committing=None,
                 committed=0,
@@ -228,11 +236,12 @@ class RecordsModel(Model[State]):
                 yield from self._answer(state, at, batch)
                 continue
             before = [one for one in state.batches[:at] if not one.is_done]
+            may_overtake = batch.is_new and not any(one.is_new for one in before)
             for number in range(len(state.owners)):
-                if all(one.to == number for one in before):
+                if may_overtake or all(one.to == number for one in before):
                     yield from self._send(state, at, number)
         if state.cuts and any(batch.to >= 0 for batch in state.batches):
-            batches = tuple(one if one.is_done else Sent() for one in state.batches)
+            batches = tuple(one if one.to < 0 else Sent() for one in state.batches)
             owners = tuple(owner._replace(held=-1) for owner in state.owners)
             cut = state._replace(batches=batches, owners=owners, cuts=state.cuts - 1)
             yield ("the producer's connections break",), cut
@@ -243,7 +252,7 @@ class RecordsModel(Model[State]):
 
     def _send(self, state: State, at: int, number: int) -> Iterator[tuple[Any, State]]:
         owner, sequence = state.owners[number], FIRST[at]
-        held = sequence if owner.held < 0 else owner.held
+        held = sequence if owner.held < 0 else min(sequence, owner.held)
         refused = self._with(state, number, owner._replace(held=held))
         refused = self._put(refused, at, Sent(number))
         if state.refusals:
@@ -356,6 +365,7 @@ def _mutant(name: str, setup: Setup, **rules: object) -> cases.Mutant:
 
 REFUSED = Setup(owners=1, refusals=1)
 COMMITS = Setup(batches=0, commits=2)
+EAGER = Setup(is_eager=True)
 
 RECORDS = cases.Part(
     name="stream-records",
@@ -364,6 +374,8 @@ RECORDS = cases.Part(
         _world(replace(REFUSED, cuts=1, batches=3)),
         _world(Setup(refusals=1)),
         _world(COMMITS),
+        _world(replace(EAGER, cuts=1, refusals=1)),
+        _world(replace(EAGER, batches=3, cuts=1, refusals=1), is_large=True),
         _world(Setup(owners=3, batches=3, cuts=1, refusals=1), is_large=True),
     ),
     mutants=(
@@ -371,6 +383,9 @@ RECORDS = cases.Part(
         _mutant("a batch counts as one message", Setup(), new_fold=CountsBatches),
         _mutant("a repeat is written again", Setup(cuts=1), judge=every_time_anew),
         _mutant("the second batch overtakes the first", REFUSED, judge=forgets_refused),
+        _mutant(
+            "the second batch overtakes the first at a new owner", EAGER, judge=begins_anywhere
+        ),
         _mutant("below the beginning counts as written", REFUSED, judge=written_before),
         _mutant("commits answered before they are durable", COMMITS, waits_for_log=False),
         _mutant("a replaced owner tells offsets", COMMITS, proves=False),
