@@ -2,9 +2,8 @@
 
 As in ``admission.py``, the decision rests on the fold with all sequenced batches applied, and
 changes nothing. An unknown producer may begin at any sequence number, because it may have been
-forgotten. A number below that beginning is a gap, and is never reported as written: the producer's
-first batch may have been refused temporarily and its second accepted. To keep the order on one
-connection, ``held_back`` makes later batches wait for the refused one.
+forgotten. A number below that beginning is a gap, and is never reported as written. To keep the
+order on one connection, ``held_back`` makes later batches wait for one that was refused temporarily.
 
 [C770] A session begins at a sequence number other than 0 only with a batch that this connection
 has refused before. A client may send a new batch while an earlier one is with the old leader, but
