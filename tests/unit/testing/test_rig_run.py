@@ -75,6 +75,15 @@ async def test_clients_must_make_progress_before_and_after_the_fault(tmp_path, m
     assert bool(await broken(tmp_path, scenario)) == (len(moments_s) < 2)
 
 
+async def test_a_load_can_follow_one_that_the_scenario_has_discarded(tmp_path):
+    async def scenario(run):
+        for _ in range(2):
+            run.loads.remove(Load(run, [], []))
+        await strike(run)
+
+    assert await broken(tmp_path, scenario) == []
+
+
 async def test_one_stuck_partition_is_no_progress(tmp_path):
     async def scenario(run):
         load, now_s = Load(run, [], [], clients=["native"], partitions=2), time.monotonic()

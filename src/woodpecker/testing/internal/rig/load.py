@@ -69,7 +69,9 @@ class Load:
             raise InvalidRequest(f"unknown clients {unknown}: choose among {ALL + EXTRA}")
         usable = tuple(one for one in plan.clients if brokers or one not in ONLY_KAFKA)
         self.plan, self._run = replace(plan, clients=usable), run
-        self.directory = run.directory / f"load-{len(run.loads) + 1}"
+        # A scenario may have removed an earlier load from the run, but its directory stays.
+        earlier = list(run.directory.glob("load-*"))
+        self.directory = run.directory / f"load-{len(earlier) + 1}"
         self.directory.mkdir()
         self.history = History(self.directory / "history")
         self.progressed_s: list[float] = []
