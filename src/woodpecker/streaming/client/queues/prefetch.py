@@ -60,6 +60,7 @@ class Prefetcher:
         self._message_bytes = 1  # the average in the last frame
         self._arrived = 0  # messages since the program last waited
         self._busy_since_ms = self._active_ms = self._extended_ms = 0.0
+        self._gather_until_ms = 0.0  # until then, a slow program waits for a whole batch
         self._turn = 0  # the partition that a slow program asks next
         self._asks_all = False
         self._suspects = Suspects(self.workers, self.ready)
@@ -194,15 +195,15 @@ class Prefetcher:
                 timeout_s = max(timeout_s, 0 if self._ahead else ANSWER_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s) as limit, self._first_in_line:
-                    return await self._fill(limit)
+                    return await self._fill(count, limit)
             return None
         finally:
             self._wanted -= count
             self._busy_since_ms = self._runtime.monotonic_ms()
             self.yield_at_ms = self._busy_since_ms + YIELD_MS
 
-    async def _fill(self, limit: asyncio.Timeout) -> SharedMessage | None:
-        while not self.ready:
+    async def _fill(self, count: int, limit: asyncio.Timeout) -> SharedMessage | None:
+        while not self.ready or self._is_gathering(count):
             if self.error is not None:
                 raise self.error
             if self.is_stopped:
@@ -217,11 +218,19 @@ class Prefetcher:
                 await self._filled.wait(PROBE_MS)
                 self._asks_all = self._runtime.monotonic_ms() - now_ms >= PROBE_MS / 2
             else:
-                await self._filled.wait()
-            if not self.ready:
+                await self._filled.wait(self._gather_until_ms - now_ms if self.ready else None)
+            if not self.ready or self._is_gathering(count):
                 self.grant()
         self._asks_all = False
         return None
+
+    def _is_gathering(self, count: int) -> bool:
+        """Whether the partitions that have not answered yet may still add to this batch."""
+        return (
+            len(self.ready) < count
+            and self._runtime.monotonic_ms() < self._gather_until_ms
+            and not self._suspects.waiting
+        )
 
     async def _start_suspect(self, limit: asyncio.Timeout) -> SharedMessage | None:
         # A program that polls with a short timeout would otherwise never get it.
@@ -261,12 +270,19 @@ class Prefetcher:
         return not self._ahead and not self._asks_all and self._wanted < len(self.workers)
 
     def _adapt(self) -> None:
-        """Size the window by how fast the program has just emptied the buffer."""
+        """Size the window and the next wait by how fast the program has emptied the buffer."""
         taken, self._arrived = self._arrived, 0
-        if self._prefetch is None and taken:
-            busy_ms = max(self._runtime.monotonic_ms() - self._busy_since_ms, 1e-3)
+        if self._prefetch is not None:
+            return
+        now_ms = self._runtime.monotonic_ms()
+        busy_ms = max(now_ms - self._busy_since_ms, 1e-3)
+        if taken:
             soon_taken = int(taken * self._hold_ms / 4 / busy_ms)
             self._window = min(soon_taken, max(self._window, 4 * taken), WINDOW_MAX)
+        # What misses the batch of a slow program is handed back. Without a short wait, it would get
+        # only the partition that answers first, for as long as that has any message.
+        if len(self.workers) > 1 and self._busy_since_ms and busy_ms >= self._hold_ms:
+            self._gather_until_ms = now_ms + self._hold_ms / 4
 
     def grant(self) -> None:
         """Give each partition its share of the room in the buffer, or withdraw all credit."""
