@@ -21,6 +21,7 @@ from woodpecker.streaming.ports import FrameMemory
 _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # sizes of the receive buffer
+FLOOD_BYTES = 256 << 10  # the size to which a client's buffer grows for many small frames
 JOINED_BYTES = 64 << 10  # up to this size, a copy costs less than a system call
 HELD_BYTES = 4 << 10  # small frames may wait for the next one, up to this total
 IDLE_S = 5
@@ -32,13 +33,19 @@ Take = Callable[[memoryview], bool]
 
 
 class Direct(asyncio.BufferedProtocol):
-    """One task may read while another writes. Both get a ConnectionError if the connection is lost."""
+    """One task may read while another writes. Both get a ConnectionError if the connection is lost.
 
-    def __init__(self) -> None:
+    Args:
+        flood_bytes: a buffer that small frames have filled grows to this size, because the event
+            loop reads at most one buffer in an iteration.
+    """
+
+    def __init__(self, flood_bytes: int = LEAST_BYTES) -> None:
         self.lost = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(LEAST_BYTES))
+        self._flood_bytes = flood_bytes
         self._start = self._end = 0  # the bytes that have arrived but are not read yet
         self._wanted = 0
         self._unsent = b""
@@ -167,7 +174,9 @@ class Direct(asyncio.BufferedProtocol):
         held, room = self._buffer[self._start : self._end], len(self._buffer)
         if held and self._start + size_bytes <= room:
             return
-        if len(held) == room:
+        if self._end == room < self._flood_bytes:
+            self._buffer = memoryview(bytearray(min(4 * room, self._flood_bytes)))
+        elif len(held) == room:
             self._buffer = memoryview(bytearray(min(4 * room, size_bytes + LEAST_BYTES)))
         elif not held and room > KEPT_BYTES:
             self._buffer = memoryview(bytearray(KEPT_BYTES))

@@ -12,7 +12,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.direct import FLOOD_BYTES, Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
@@ -98,7 +98,7 @@ async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> 
     # Behind a proxy or a forwarded port, the direct port on this host belongs to someone else.
     if not offer.startswith(f"{port} "):
         return None
-    direct, found = Direct(), None
+    direct, found = Direct(FLOOD_BYTES), None
     try:
         _, direct_port, ticket, answer = offer.split()
         context = await asyncio.to_thread(client_context, access) if access.has_tls else None

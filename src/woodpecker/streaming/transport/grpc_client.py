@@ -431,6 +431,7 @@ class GrpcStream:
             method.up.encode_or_steps if in_steps else method.up.encode,
             lambda data: down.decode(parse(data)),
             (lambda data: down.decoding(parse(data))) if in_steps else None,
+            reads_bursts=not in_steps,
         )
         self._out, self._into = self._pipes.out, self._pipes.into
         self._call: Any = None

@@ -25,9 +25,10 @@ from woodpecker.streaming.transport.services import ended
 
 CAPACITY = 2  # frames that wait beside gRPC's own buffers
 SMALL_BYTES = 16 << 10  # a frame up to this size is decoded at once
-# A full pipe passes one frame in each iteration of the event loop, which on a busy server is too few
+# A full pipe passes one frame in each iteration of the event loop, which in a busy process is too few
 # for a consumer of small batches. So on a direct connection, this much of small frames may wait too.
 BURST_BYTES = 256 << 10
+DECODED_BYTES = 512  # the approximate memory of a decoded frame beyond its data
 
 
 class FramePipes:
@@ -39,6 +40,8 @@ class FramePipes:
         decoding: does the same in steps.
         budgets: for encoding and for decoding. The streams of a server share the first, because
             one batch may go to them all.
+        reads_bursts: whether incoming frames may wait up to ``BURST_BYTES`` too. A process that
+            serves others takes few at a time instead.
     """
 
     def __init__(
@@ -48,6 +51,8 @@ class FramePipes:
         decode: Callable[[Any], Any],
         decoding: Callable[[Any], Generator[int, None, Any]] | None = None,
         budgets: tuple[WorkBudget, WorkBudget] | None = None,
+        *,
+        reads_bursts: bool = False,
     ) -> None:
         self.out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self.into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
@@ -57,6 +62,7 @@ class FramePipes:
         self._encoding_work, self._decoding_work = budgets or (WorkBudget(), WorkBudget())
         self._is_writing = self._has_ended = self._is_bursting = False
         self._burst_bytes = 0
+        self._read_burst_bytes = BURST_BYTES if reads_bursts else 0
         self._written = asyncio.Event()
 
     def offer(self, frame: Any) -> bool:
@@ -118,7 +124,9 @@ class FramePipes:
 
     async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""
+        room_bytes = self._read_burst_bytes
         while data is not None:
+            room_bytes -= len(data) + DECODED_BYTES
             if memory := (route.memory if len(data) > UNRESERVED_BYTES else None):
                 await memory.reserve(len(data), None)
             if self._decoding is None or len(data) <= SMALL_BYTES:
@@ -127,7 +135,9 @@ class FramePipes:
                 frame = await self._decoding_work.run(self._decoding(data))
             data = None
             if frame is not None:
-                await self.into.put(frame)
+                if room_bytes < 0 or not self.into.squeeze(frame):
+                    await self.into.put(frame)
+                    room_bytes = self._read_burst_bytes
                 frame = None
                 if memory:
                     await self.into.wait_until_handled()

@@ -204,7 +204,8 @@ async def test_small_frames_that_are_sent_together_share_one_write(monkeypatch):
         assert len(writes) == 1
 
 
-async def test_a_backlog_of_small_frames_needs_far_fewer_iterations_than_it_has_frames():
+@pytest.mark.parametrize("size_bytes", [100, 4_000])
+async def test_a_backlog_of_small_frames_needs_far_fewer_iterations_than_it_has_frames(size_bytes):
     iterations, ended_at = [0], []
 
     async def count():
@@ -216,19 +217,20 @@ async def test_a_backlog_of_small_frames_needs_far_fewer_iterations_than_it_has_
         while (credit := await stream.receive()).consumer == 0:
             messages = frames.Messages(payloads=[payload_of(credit.size_bytes)])
             await stream.send(frames.Data(consumer=1, seqs=[0], ticks=[0], messages=messages))
-        counting = asyncio.ensure_future(count())
         for seq in range(500):
-            messages = frames.Messages(payloads=[bytes(100)])
+            messages = frames.Messages(payloads=[bytes(size_bytes)])
             await stream.send(frames.Data(consumer=1, seqs=[seq], ticks=[0], messages=messages))
         ended_at.append(iterations[0])
-        counting.cancel()
         await stream.receive()
 
     async with opened(work=work) as (_, _, stream):
         await until_direct(stream)
+        counting = asyncio.ensure_future(count())
         await stream.send(frames.Credit(consumer=1, size_bytes=1))
         assert [(await stream.receive()).seqs[0] for _ in range(500)] == list(range(500))
+        counting.cancel()
         assert ended_at[0] < 50
+        assert iterations[0] < 100
 
 
 @pytest.mark.parametrize(("quick_s", "is_busy"), [(60, True), (0, False)])

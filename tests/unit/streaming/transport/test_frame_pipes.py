@@ -1,4 +1,4 @@
-"""A stream passes enough frames in each iteration for a consumer to keep up on a busy server."""
+"""A stream passes enough frames in each iteration for a consumer to keep up in a busy process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,12 @@ import asyncio
 import pytest
 
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.transport.grpc_pipes import BURST_BYTES, CAPACITY, FramePipes
+from woodpecker.streaming.transport.grpc_pipes import (
+    BURST_BYTES,
+    CAPACITY,
+    DECODED_BYTES,
+    FramePipes,
+)
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -44,3 +49,28 @@ async def test_frames_pass_in_bursts_of_a_bounded_size(size_bytes):
     assert route.written == sent[: len(route.written)]
     assert len(sent) - len(route.written) <= BURST_BYTES // size_bytes + CAPACITY + 1
     await cancel_and_wait(*tasks)
+
+
+class Flood:
+    """Stands for a route on which the next frame has always arrived."""
+
+    def __init__(self, size_bytes):
+        self.memory, self.count, self._size_bytes = None, 0, size_bytes
+
+    async def read(self, _=None):
+        self.count += 1
+        return self.count.to_bytes(self._size_bytes)
+
+
+@pytest.mark.parametrize("reads_bursts", [True, False])
+@pytest.mark.parametrize("size_bytes", [4, 16_000, 300_000])
+@on_virtual_time
+async def test_a_reader_that_stops_leaves_a_bounded_burst(size_bytes, reads_bursts):
+    pipes = FramePipes("a test", bytes, int.from_bytes, reads_bursts=reads_bursts)
+    route = Flood(size_bytes)
+    reading = asyncio.create_task(pipes.read_all(route, await route.read()))
+    assert [await pipes.into.take() for _ in range(600)] == list(range(1, 601))
+    await asyncio.sleep(1)
+    burst = reads_bursts * BURST_BYTES // (size_bytes + DECODED_BYTES)
+    assert route.count - 600 <= burst + CAPACITY + 1
+    await cancel_and_wait(reading)
