@@ -7,6 +7,8 @@ from typing import NamedTuple
 CONNECTION_BYTES, TLS_CONNECTION_BYTES = 16 << 10, 48 << 10
 # Connections use the memory that is left beside the budget, which is two thirds of its size.
 BUDGET_SHARE = 0.5
+# Each client needs several connections, and waits forever if its first ones have taken all the room.
+FEWEST_BY_MEMORY = 256
 # The store, the other members and native clients need descriptors too.
 SPARED_SHARE, SPARED_MOST = 0.25, 2_000
 
@@ -21,7 +23,7 @@ class ConnectionLimit(NamedTuple):
 def connection_limit(budget_bytes: int, open_files: int, *, has_tls: bool) -> ConnectionLimit:
     """Return the limit of a process with this budget of memory and this limit on open files."""
     each_bytes = TLS_CONNECTION_BYTES if has_tls else CONNECTION_BYTES
-    by_memory = int(budget_bytes * BUDGET_SHARE) // each_bytes
+    by_memory = max(int(budget_bytes * BUDGET_SHARE) // each_bytes, FEWEST_BY_MEMORY)
     by_files = open_files - min(int(open_files * SPARED_SHARE), SPARED_MOST)
     if by_files < by_memory:
         remedy = f"of its {open_files} open files. Raise that limit (ulimit -n), or add members"

@@ -162,3 +162,7 @@ def test_the_limit_spares_files_and_memory_and_names_what_is_short():
     assert few_files.most == 768 and "ulimit -n" in few_files.reason
     plain, secure = (connection_limit(200 << 20, 1 << 20, has_tls=tls) for tls in (False, True))
     assert 1_000 < secure.most < plain.most and "memory" in secure.reason
+
+
+def test_a_tiny_budget_leaves_room_for_the_connections_of_a_few_clients():
+    assert connection_limit(256 << 10, 1 << 20, has_tls=True).most >= 100
