@@ -14,6 +14,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -25,7 +26,7 @@ CHOICES = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_g
 
 
 class Journal:
-    """The commit at which the suite began, and one line for each attempt at a test."""
+    """The commit at which the suite began, and a line for each start and end of a test."""
 
     def __init__(self, root):
         self.root = root
@@ -50,12 +51,20 @@ class Journal:
     def passed(self):
         return self.tests("passed", "xfailed")
 
+    def unfinished(self):
+        """Return the tests with an attempt that has no outcome, because pytest ended during it."""
+        open_attempts = Counter()
+        for one in self.entries():
+            open_attempts[one["test"]] += 1 if one["outcome"] == "started" else -1
+        return set(+open_attempts)
+
     def summary(self):
         minutes = sum(one["seconds"] for one in self.entries()) / 60
         passed, failed, skipped = self.passed(), self.tests("failed"), self.tests("skipped")
         remarks = {
             "Passed only on a later try": failed & passed,
             "Skipped at first, and passed later": skipped & passed,
+            "Crashed or was interrupted at first": self.unfinished(),
             "Failed as expected": self.tests("xfailed"),
             "Did not pass, and no longer has this name": (failed | skipped) - passed,
         }
@@ -81,6 +90,9 @@ class Recorder:
 
     def pytest_collectreport(self, report):
         self._has_failed |= not report.passed
+
+    def pytest_runtest_logstart(self, nodeid):
+        self._journal.note(test=nodeid, outcome="started", seconds=0)
 
     def pytest_runtest_logreport(self, report):
         if hasattr(report, "wasxfail"):

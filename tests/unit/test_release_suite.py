@@ -72,6 +72,7 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert remarks == [
         "Passed only on a later try: test_it.py::test_it[c]",
         "Skipped at first, and passed later: test_it.py::test_it[c]",
+        "Crashed or was interrupted at first: test_it.py::test_it[b]",
     ]
     assert not (project.root / JOURNAL_FILE).exists()
 
