@@ -40,8 +40,8 @@ class FramePipes:
         decoding: does the same in steps.
         budgets: for encoding and for decoding. The streams of a server share the first, because
             one batch may go to them all.
-        reads_bursts: whether incoming frames may wait up to ``BURST_BYTES`` too. A process that
-            serves others takes few at a time instead.
+        reads_bursts: whether incoming frames may wait up to ``BURST_BYTES`` too, on any route. A
+            stream that serves or forwards a client takes few at a time instead.
     """
 
     def __init__(

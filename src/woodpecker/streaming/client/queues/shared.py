@@ -332,8 +332,8 @@ class SharedSubscription:
     ) -> list[SharedMessage]:
         """Wait for at least one message, and return up to ``max_messages`` that have arrived.
 
-        A worker whose last batch took long waits up to 50 ms for the other partitions to fill the
-        batch. After ``stop``, it returns an empty list at once.
+        Without ``prefetch``, a worker whose last batch took long waits up to 50 ms for the other
+        partitions to fill the batch. After ``stop``, it returns an empty list at once.
 
         Args:
             max_messages: The largest number of messages to return.
