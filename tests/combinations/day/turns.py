@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 
 from tests.combinations.day.feature import Feature
+from tests.combinations.day.topics import TOPIC
 
 
 class FullProcess(Feature):
@@ -17,6 +18,8 @@ class FullProcess(Feature):
         day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
 
     def check(self, day):
+        # A server that has only just started may not have had a request yet.
+        day.shell.run("channel", "describe", TOPIC)
         pages = "".join(day.service.page(one, "/metrics").decode() for one in day.service.alive)
         waits = re.findall(
             r'(?m)^woodpecker_stream_turn_waits_total\S*kind="other"\S* (\S+)', pages
