@@ -53,7 +53,8 @@ async def until(is_done):
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+# The fast tests also run where uvloop is not installed.
+@pytest.mark.parametrize("loop", ["asyncio", pytest.param("uvloop", marks=pytest.mark.deep)])
 def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop, monkeypatch):
     async def play():
         async with accepting() as (_, transports, connect):
