@@ -52,6 +52,13 @@ def reset_on_close(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
+def reset(transport: asyncio.WriteTransport) -> None:
+    """End a connection with a reset. ``abort`` alone does that only if received bytes are unread."""
+    if not transport.is_closing():
+        reset_on_close(transport.get_extra_info("socket"))
+    transport.abort()
+
+
 def has_hung_up(sock: socket.socket) -> bool:
     """Return whether the peer has closed its side, even behind unread bytes. Only Linux can tell."""
     return bool(hung_up_among([sock]))

@@ -15,7 +15,7 @@ from typing import Protocol, cast
 
 from msgspec import Struct
 
-from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, unsent_bytes
+from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest, reset, unsent_bytes
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
@@ -161,6 +161,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_in_line = self._is_flushing = False
         self._is_reading = self._is_writable = True
         self._is_closing = False  # by the server's decision
+        self._is_dismissed = False  # because the member stops or steps aside
+        self._has_served = False  # any request but ApiVersions and Produce
         self._is_lost = self.has_produced = False
         self._is_counted = False  # by the budget
         self._deadline: asyncio.TimerHandle | None = None  # for the first request, or for closing
@@ -190,7 +192,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._shared.refuses_clients():
             # Nothing may be answered meanwhile. After ApiVersions, librdkafka would send its first
             # Metadata request here, and a consumer that loses it may not join its group for minutes.
-            self._is_closing = True
+            self._is_closing = self._is_dismissed = True
             loop.call_soon(self._close_now)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -454,6 +456,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             body = body.answer
             self.close()
         request = call.request
+        self._has_served = self._has_served or request.api.name != "ApiVersions"
         frame = write_token(body) if request.version == BARE else write_response(request, body)
         # An empty last part makes asyncio in Python 3.12 and 3.13 spin forever (gh-155888).
         call.frame = list(filter(None, frame))
@@ -566,6 +569,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._deadline = asyncio.get_running_loop().call_later(CLOSING_S, self.stop_answering)
             self._regulate_reading()
 
+    def dismiss(self) -> None:
+        """Close the connection, and reset it if it has had no response besides ApiVersions.
+
+        franz-go takes an orderly end at that point for a wrong setting of TLS or SASL, and fails its
+        messages. After a reset, it tries again.
+        """
+        self._is_dismissed = True
+        self.close()
+
     def stop_answering(self) -> None:
         """Close the connection as soon as the client has had time to read the responses so far."""
         self._is_closing = True
@@ -593,7 +605,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._is_lost:
             self._leave()
         elif self._transport is not None and not self._transport.is_closing():
-            self._transport.close()
+            if self._is_dismissed and not (self._has_served or self.has_produced):
+                reset(self._transport)
+            else:
+                self._transport.close()
 
     def _leave(self) -> None:
         """Drop everything that refers to this connection, so that no garbage collection is needed."""

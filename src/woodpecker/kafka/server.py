@@ -12,6 +12,7 @@ from operator import attrgetter
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.machine import open_files_limit
+from woodpecker.host.sockets import reset
 from woodpecker.kafka.acceptor import Acceptor
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
@@ -303,10 +304,10 @@ class KafkaServer:
 
     async def _disconnect_all(self) -> None:
         for stream in list(self._handshakes.unfinished):
-            stream.abort()
+            reset(stream)
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
-            connection.close()
+            connection.dismiss()
         await self._wait_for_connections(CLOSE_WAIT_MS)
         for connection in list(self._connections):
             connection.stop_answering()
