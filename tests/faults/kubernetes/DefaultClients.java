@@ -41,9 +41,10 @@ public class DefaultClients {
             String name = "java-" + number;
             int partition = number % partitions;
             double began = now();
-            note("'sent?', 'orders', %s, '%s', 'java', 'java/1', '', 'good'", partition, name);
+            long timestamp = System.currentTimeMillis();
+            note("'sent?', 'orders', %s, '%s', 'java', 'java/1', '', 'good', '', %s", partition, name, timestamp);
             // The label ends with the checksum of its padding, which is empty.
-            var record = new ProducerRecord<>("orders", partition, "java", name + " good " + began + " 0 ");
+            var record = new ProducerRecord<>("orders", partition, timestamp, "java", name + " good " + began + " 0 ");
             producer.send(record, (stored, error) -> {
                 if (error != null) {
                     note("'error', 'Java producer', '%s'", error.getClass().getName());
