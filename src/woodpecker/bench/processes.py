@@ -127,11 +127,17 @@ def _end_of(log: Path) -> str:
 
 
 async def end(process: Process) -> None:
-    """End a process: kindly, then at once."""
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        with suppress(ProcessLookupError):
-            process.send_signal(number)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STOP_TIMEOUT_S):
+    """Stop a server that ``serving`` has started. If it takes too long, kill it and its children."""
+    with suppress(ProcessLookupError):
+        process.terminate()
+    with suppress(TimeoutError):
+        await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
+        return
+    # A member's journal would outlive it, and write into the directory that the caller removes.
+    # The signal fails once the group is empty or, on macOS, has only zombies.
+    with suppress(TimeoutError, ProcessLookupError, PermissionError):
+        async with asyncio.timeout(STOP_TIMEOUT_S):
+            while True:
+                os.killpg(process.pid, signal.SIGKILL)
                 await process.wait()
-                return
+                await asyncio.sleep(TRY_S)
