@@ -16,7 +16,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.host.children import signal_when_orphaned
 from woodpecker.host.ports import HOST, free_port
 
-__all__ = ["HOST", "child", "child_environment", "end", "free_port", "running", "serving"]
+__all__ = ["HOST", "child", "child_environment", "end", "free_port", "kill", "running", "serving"]
 
 _SOURCE = str(Path(__file__).resolve().parents[2])
 LINE_LIMIT_BYTES = 64 << 20
@@ -127,13 +127,22 @@ def _end_of(log: Path) -> str:
 
 
 async def end(process: Process) -> None:
-    """Stop a server that ``serving`` has started. If it takes too long, kill it and its children."""
+    """Stop a server that ``serving`` has started. If it takes too long, kill it."""
     with suppress(ProcessLookupError):
         process.terminate()
     with suppress(TimeoutError):
         await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
+    await kill(process)
+
+
+async def kill(process: Process) -> None:
+    """Kill a server that ``serving`` has started, with its children, and wait for their end.
+
+    A member's journal would outlive it, and write into the directory that the caller removes.
+    """
+    # The id of a process that has ended may belong to another one by now.
+    if process.returncode is not None:
         return
-    # A member's journal would outlive it, and write into the directory that the caller removes.
     # The signal fails once the group is empty or, on macOS, has only zombies.
     with suppress(TimeoutError, ProcessLookupError, PermissionError):
         async with asyncio.timeout(STOP_TIMEOUT_S):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
+import pytest
+
 from woodpecker.bench import processes
+from woodpecker.bench.fleet.servers import Servers
 
 # Like the last member of a quorum, this server is slow to stop and has a child.
-SLOW_SERVER = 'trap "" TERM; sleep 60 >/dev/null & echo ready; echo $!; wait'
+SLOW_SERVER = ["sh", "-c", 'trap "" TERM; sleep 60 >/dev/null & echo ready; echo $!; wait']
 
 
 def is_running(pid):
@@ -19,9 +22,21 @@ def is_running(pid):
     return False
 
 
-async def test_a_server_that_must_be_killed_leaves_no_child(tmp_path, monkeypatch):
+async def start_alone(stack, folder):
+    return await stack.enter_async_context(processes.serving(SLOW_SERVER, None, folder / "log"))
+
+
+async def start_for_a_fleet(stack, folder):
+    servers = Servers(stack, folder)
+    await servers.start(SLOW_SERVER, None)
+    return servers.processes[0]
+
+
+@pytest.mark.parametrize("start", [start_alone, start_for_a_fleet])
+async def test_a_server_that_is_killed_leaves_no_child(start, tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "STOP_TIMEOUT_S", 0.5)
-    async with processes.serving(["sh", "-c", SLOW_SERVER], None, tmp_path / "log") as server:
+    async with AsyncExitStack() as stack:
+        server = await start(stack, tmp_path)
         child = int(await server.stdout.readline())
         assert is_running(child)
     if has_survived := is_running(child):

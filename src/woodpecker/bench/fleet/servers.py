@@ -23,7 +23,7 @@ from woodpecker.bench.group_client import patiently
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka_server import kafka_command
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, running, serving
+from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import WOODPECKER, as_arguments
@@ -75,12 +75,13 @@ class Servers:
 
         process = await self._stack.enter_async_context(serving(argv, port, log, on_spawn=note))
         # Its store is thrown away, so an orderly end would only take time.
-        self._stack.callback(_kill, process)
+        self._stack.push_async_callback(kill, process)
 
     async def kill_and_restart(self) -> None:
         """Kill the last server, and start it again at once. Raises: Unavailable."""
         self.use()
-        _kill(process := self.processes.pop())
+        with suppress(ProcessLookupError):
+            (process := self.processes.pop()).kill()
         await process.wait()
         await self.start(*self._last)
 
@@ -179,11 +180,6 @@ async def apache_kafka(target: Target, fleet: Fleet) -> AsyncIterator[Servers]:
         await patiently(partial(_make_topics, servers.site, fleet))
         await patiently(partial(_find_topics, servers.site))
         yield servers
-
-
-def _kill(process: Process) -> None:
-    with suppress(ProcessLookupError):
-        process.kill()
 
 
 async def _output_of(command: Sequence[str], *words: str) -> str:
