@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.combinations.stateful.old_metadata import snapshot_of
 from tests.seeds import seeds
 from tests.simulation.operator_history import live, run_seed
 
@@ -52,6 +53,24 @@ def test_a_log_in_mode_quorum_splits_while_a_trimmed_segment_awaits_its_removal(
         await history.split("a")
         assert len(history.town.leaders()) == 2
         await history.check()
+
+    live(scenario)
+
+
+def test_a_repair_asks_for_the_journals_of_a_closed_segment_instead_of_waiting_forever():
+    async def scenario(history):
+        await history.create("a")
+        # The open segment is then in the bucket, and the one before it only in the journals.
+        for _ in range(2):
+            await history.switch_mode()
+            await asyncio.sleep(1)
+            await history.send("a")
+        await history.lose(snapshot_of(history.town))
+        (problem,) = (await history.repair_once()).problems
+        assert "could not be read" in problem
+        assert "Start the members" in problem
+        await history.recover()
+        await history.check_messages()
 
     live(scenario)
 

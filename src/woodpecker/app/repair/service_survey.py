@@ -92,11 +92,17 @@ async def survey_service(env: Environment) -> Survey:
         try:
             await _read_log(env, records, survey, name)
         except Unavailable as error:
-            if (last := manifest.open_segment) is None or last.kind is not Kind.QUORUM:
+            unsealed = [
+                one for one in manifest.segments if one.kind is Kind.QUORUM and not one.sealed
+            ]
+            if not unsealed:
                 raise
+            remedy = "restore a backup"
+            if manifest.open_segment in unsealed:
+                remedy = f"first run `woodpecker log recover {manifest.name} --accept-loss`"
             raise Unavailable(
                 f"{error}. Start the members or LogStore nodes with their --dir, and repair again. "
-                f"If their disks are lost, first run `woodpecker log recover {manifest.name} --accept-loss`"
+                f"If their disks are lost, {remedy}"
             ) from error
         except Corrupt as error:
             # An interrupted split or restore leaves a log without a checkpoint.

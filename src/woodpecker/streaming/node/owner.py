@@ -441,7 +441,9 @@ class PchannelOwner:
             if lineage.ancestors:
                 earliest = await lineage.earliest()
             index = OffsetIndex(self._log, fold, lineage)
-            await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
+            # No other member could read the log either, so this one waits for it.
+            end = self._writer.next_seq
+            await fold_rest(self._log, fold, end, self._progress, index, patience_s=None)
             _check_splits(self.name, fold, layout)
             if has_loss:
                 fork = await save_fork(self._log, fold, term, is_loss=True)

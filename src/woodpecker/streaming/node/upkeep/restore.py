@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 
 from msgspec import structs
@@ -306,7 +307,7 @@ async def _unsend_letters(copied: CopiedLog, fold: Fold) -> None:
     begin = max(copied.tail_before, await log.earliest())
     if begin >= fold.next_seq:
         return
-    async with log.read_batches(begin, fold.next_seq, follow=True) as batches:
+    async with aclosing(checkpoints.written_batches(log, begin, fold.next_seq)) as batches:
         async for batch in batches:
             for piece in pieces_of(batch, log.name):
                 body = piece.meta.column.body
