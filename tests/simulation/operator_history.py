@@ -12,6 +12,7 @@ import logging
 import sys
 import traceback
 from contextlib import suppress
+from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
 from tests.combinations.stateful.old_metadata import put_back, snapshot_of
@@ -43,9 +44,10 @@ from woodpecker.testing.sim import places
 SHORT_S, RESTORE_S = 10, 31
 # Only a repair raises an epoch by so much.
 REPAIR_EPOCHS = 1_000
+ORIGIN = "/objects/origin"
 # Parts of the keys of the objects that these releases did not write.
 NOT_IN_0_4 = ("stamps/note-", "/note-options", "journals/")
-NOT_IN_0_3 = ("stamps/", "/note-", "journals/", "names/", "/objects/origin")
+NOT_IN_0_3 = ("stamps/", "/note-", "journals/", "names/", ORIGIN)
 
 
 class History(Story):
@@ -54,13 +56,14 @@ class History(Story):
     Attributes:
         ledger: by seq, the entries that no retention or trim was allowed to delete.
         has_notes: whether the bucket has all notes, so that a repair must know the settings.
+        has_old_split: whether a log was split as 0.3.0 did, so that only the new notes say how.
     """
 
     def __init__(self, seed, *, level=None, **setup):
         super().__init__(seed, mode="quorum", **setup)
         self.records = StreamRecords(self.town.records, self.town.runtime)
         self.journals, self.level = self.cluster._journals, level
-        self.is_protected, self.has_notes = False, True
+        self.is_protected, self.has_notes, self.has_old_split = False, True, False
         self.mode, self.default_ms = "object", None
         self.ledger, self.ledger_end, self.ledger_age_s = {}, 0, SHORT_S
         self.steps, self._writes, self._stranger = [], {}, None
@@ -72,8 +75,13 @@ class History(Story):
             if key.startswith(keys.LOGS):
                 # The witness judges single steps, but a repair skips all since the old manifest.
                 new = decode_manifest(value)
-                if new.epoch >= witness._last.get(new.log_id, new).epoch + REPAIR_EPOCHS:
+                last = witness._last.get(new.log_id, new)
+                if new.epoch >= last.epoch + REPAIR_EPOCHS:
                     del witness._last[new.log_id]
+                elif new.awaits_journals and not last.awaits_journals:
+                    # A repair closes a log by giving its epoch a token that no writer has.
+                    assert new.token != last.token
+                    witness._last[new.log_id] = replace(last, token=new.token)
             after_put(key, value)
 
         witness.after_put = observe
@@ -141,6 +149,7 @@ class History(Story):
     async def drop_notes(self, parts):
         found = [key for key in self.town.bucket.objects if any(one in key for one in parts)]
         await self.town.objects.delete(found)
+        self.has_old_split |= any(key.endswith(ORIGIN) for key in found)
         if "journals/" in parts:
             await use_older_marker(self.town.objects)
         self.has_notes = False
@@ -293,7 +302,9 @@ class History(Story):
         snapshot, kill = {} if rng.random() < 0.4 else rng.choice(moments), rng.random() < 0.6
         self.steps.append(f"lose all but {len(snapshot)} records, {kill=}")
         await self.lose(snapshot, kill=kill)
-        if kill and keys.METADATA_MARKER not in snapshot and rng.random() < 0.3:
+        lacks_notes = kill and keys.METADATA_MARKER not in snapshot and rng.random() < 0.3
+        # Without the notes, nothing would record such a split, and a repair has to refuse.
+        if lacks_notes and not self.has_old_split:
             self.steps.append("without new notes")
             await self.drop_notes(NOT_IN_0_4)
         if rng.random() < 0.5:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.combinations.stateful.old_metadata import snapshot_of
 from tests.seeds import seeds
-from tests.simulation.operator_history import live, run_seed
+from tests.simulation.operator_history import NOT_IN_0_4, live, run_seed
 
 from woodpecker.app.repair import log_holds, store
 from woodpecker.client import option_notes
@@ -73,6 +73,23 @@ def test_a_repair_asks_for_the_journals_of_a_closed_segment_instead_of_waiting_f
         await history.check_messages()
 
     live(scenario)
+
+
+def test_a_repair_refuses_a_split_that_only_the_lost_metadata_has_recorded():
+    async def scenario(history):
+        await history.create("a")
+        await history.create("b")
+        await history.split("a")
+        await history.send("a")
+        await history.send("b")
+        await history.upgrade()
+        assert history.has_old_split
+        await history.lose({})
+        await history.drop_notes(NOT_IN_0_4)
+        with pytest.raises(AssertionError, match=r"earlier release split .* stays stopped"):
+            await history.recover()
+
+    live(scenario, level=8)
 
 
 def search():
