@@ -110,6 +110,8 @@ class Producer(asyncio.Transport):
         self._is_read.set()
         self._loop.call_soon(self._connection.connection_lost, None)
 
+    abort = close
+
 
 class _NoBrokers:
     """Stands in for the list of brokers, for which the producer never asks."""
