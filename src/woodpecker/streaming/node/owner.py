@@ -441,7 +441,7 @@ class PchannelOwner:
             if lineage.ancestors:
                 earliest = await lineage.earliest()
             index = OffsetIndex(self._log, fold, lineage)
-            # No other member could read the log either, so this one waits for it.
+            # Unlike a command, a member waits until the log can be read.
             end = self._writer.next_seq
             await fold_rest(self._log, fold, end, self._progress, index, patience_s=None)
             _check_splits(self.name, fold, layout)
