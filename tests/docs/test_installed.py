@@ -11,7 +11,13 @@ from woodpecker import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PACKAGE = "woodpecker-wal[grpc,kafka]"
-VERSIONS = {"e1653240": "0.2.0", "e1953cc0": "0.2.0", "06ecce13": "0.3.0", "c91a35ef": "0.4.0"}
+VERSIONS = {
+    "e1653240": "0.2.0",
+    "e1953cc0": "0.2.0",
+    "06ecce13": "0.3.0",
+    "c91a35ef": "0.4.0",
+    "b1a14c03": "0.5.0",
+}
 
 
 def git_url(revision):
@@ -29,6 +35,8 @@ def git_url(revision):
         ("wheel", "06ecce13"),
         ("git", "c91a35ef"),
         ("wheel", "c91a35ef"),
+        ("git", "b1a14c03"),
+        ("wheel", "b1a14c03"),
     ],
 )
 def test_the_installed_package(form, release, seaweed, shell):

@@ -19,6 +19,7 @@ RELEASES = {
     "e1953cc0": 7,
     "06ecce13": 8,
     "c91a35ef": 9,
+    "b1a14c03": 9,
 }
 *_, NEWEST = RELEASES
 # Even a short run compacts, but the background work is too rare to reveal a fault to a member.

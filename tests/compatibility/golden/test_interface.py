@@ -22,6 +22,7 @@ RECORDS = {
     "e1953cc0": "interface-e1953cc0.json",
     "06ecce13": "interface-06ecce13.json",  # 0.3.0
     "c91a35ef": "interface-c91a35ef.json",  # 0.4.0
+    "b1a14c03": "interface-b1a14c03.json",  # 0.5.0
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 

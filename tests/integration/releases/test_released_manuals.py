@@ -55,6 +55,7 @@ RELEASES = {
 RELEASES["c91a35ef"] = [
     one.replace("iceberg/", "integration/iceberg/") for one in RELEASES["06ecce13"]
 ]
+RELEASES["b1a14c03"] = RELEASES["c91a35ef"]
 
 
 @pytest.mark.slow
@@ -69,7 +70,7 @@ def test_the_examples_of_an_earlier_manual(release, tmp_path):
     strict.write_bytes(strict.read_bytes().replace(b"found.keys() == {", b"found.keys() >= {"))
     # This one forbids warnings, and reading with old metadata now gives one.
     quiet = tree / "tests/docs/test_recovery.py"
-    if release != "c91a35ef":
+    if release not in ("c91a35ef", "b1a14c03"):
         quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
     options = [f"--tier={tier}" for tier in ("fast", "integration", "deep", "slow")]
     options += ["-v", "--tb=short", f"--basetemp={tmp_path / 'tmp'}", f"--junitxml={report}"]
