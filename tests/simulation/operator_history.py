@@ -279,8 +279,6 @@ class History(Story):
         await self.cluster.start()
         await asyncio.gather(*self._writes.values())
         self._writes.clear()
-        # Until now, background work was right to report the old manifests as damage.
-        self.town.failures[:] = [one for one in self.town.failures if "met damage" not in one.text]
         return findings.holds
 
     async def lift(self, holds):

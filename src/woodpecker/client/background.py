@@ -19,8 +19,9 @@ from woodpecker.codec import keys, records
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
+from woodpecker.core.staleness import is_damage
 from woodpecker.core.store_errors import is_disk_full, kind_of
-from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
+from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import Lease
 from woodpecker.observability.names import Counter, Event
@@ -213,7 +214,7 @@ class BackgroundWorker:
         limit_ms = FULL_DISK_RETRY_LIMIT_MS if is_disk_full(error) else RETRY_LIMIT_MS
         pause = delay_ms(attempts, self._env.runtime.random(), first_ms=1_000.0, limit_ms=limit_ms)
         self._env.observer.count(Counter.BACKGROUND_ERRORS, job="log")
-        if isinstance(error, Corrupt):
+        if is_damage(error):
             self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
         if known is None or known.text != kind_of(error):
             _log.warning("background work on log %s failed and will be retried: %s", name, error)

@@ -27,6 +27,7 @@ from woodpecker.core.reading import (
     is_finished,
     is_read_through,
 )
+from woodpecker.core.staleness import is_damage
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.observability.base import SILENT
 from woodpecker.observability.names import Counter, Event, Gauge
@@ -95,7 +96,8 @@ class Walk:
                 except Unavailable as error:
                     await self._retries.back_off(error)
         except Corrupt as error:
-            self._env.observer.event(Event.CORRUPT, log=self._name, where=error.where)
+            if is_damage(error):
+                self._env.observer.event(Event.CORRUPT, log=self._name, where=error.where)
             raise
         finally:
             readers.remove(share)

@@ -21,6 +21,7 @@ from woodpecker.codec.block import HEADER_BYTES, Block, parse_header
 from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown
 from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.retry import with_retries
@@ -44,6 +45,8 @@ async def repair_segment(
     for source in (partial(_Salvage, objects, segment), partial(env.source, manifest, closed)):
         try:
             await _rewrite(env, manifest, segment, objects, source)
+        except StaleMetadata:
+            raise
         except (Corrupt, NotFound):
             continue
         return

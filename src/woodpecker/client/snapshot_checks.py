@@ -14,6 +14,7 @@ from woodpecker.codec.checksum import Checksum
 from woodpecker.core import snapshots
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.snapshots import Kept, Snapshot
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import together
@@ -237,6 +238,8 @@ async def _is_intact(env: Environment, manifest: Manifest, replica: str, one: Sn
     objects = LogObjects(env, manifest.name, manifest.log_id)
     try:
         await read_parts(objects, manifest.name, replica, one, lambda _: None)
+    except StaleMetadata:
+        raise
     except Corrupt:
         return False
     return True

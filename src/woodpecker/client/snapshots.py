@@ -20,6 +20,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import check_free
 from woodpecker.core.snapshots import Kept, Snapshot
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, OutOfRange
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import Buffer
@@ -79,6 +80,8 @@ class SnapshotStore:
         """Read a snapshot, and return whether a part is missing or wrong."""
         try:
             await self._read_parts(snapshot, lambda _: None)
+        except StaleMetadata:
+            raise
         except Corrupt:
             return True
         return False
@@ -162,6 +165,8 @@ class SnapshotStore:
                 if snapshot.seq > next_seq and snapshot.seq >= earliest:
                     try:
                         await self._download(snapshot, file)
+                    except StaleMetadata:
+                        raise
                     except Corrupt as error:
                         damage = damage or error
                     else:

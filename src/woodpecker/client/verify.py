@@ -26,6 +26,7 @@ from woodpecker.codec.block import Block
 from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
+from woodpecker.core.staleness import is_damage
 from woodpecker.core.transitions import check
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass, reads_older_pickles
@@ -104,7 +105,8 @@ async def verify_log(
                 env.observer.event(Event.CORRUPT, log=name, where=str(one))
             return replace(report, snapshots=intact, damaged_snapshots=damaged)
         except Corrupt as error:
-            env.observer.event(Event.CORRUPT, log=name, where=error.where)
+            if is_damage(error):
+                env.observer.event(Event.CORRUPT, log=name, where=error.where)
             raise
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, TypeGuard
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.keeping import floor_of
@@ -22,6 +22,11 @@ RESTORE_MS = 30_000
 
 class StaleMetadata(Corrupt):
     """The metadata is older than the data, as after a restore of etcd."""
+
+
+def is_damage(error: BaseException) -> TypeGuard[Corrupt]:
+    """Return whether stored bytes are damaged. Old metadata says nothing about them."""
+    return isinstance(error, Corrupt) and not isinstance(error, StaleMetadata)
 
 
 def stale_error(what: str, *, where: str) -> StaleMetadata:

@@ -32,7 +32,8 @@ from woodpecker.core.keeping import (
 from woodpecker.core.manifest import End, Manifest, Segment
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.proofs import Proof
-from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, Unavailable, WoodpeckerError
+from woodpecker.core.staleness import is_damage
+from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.base import Holder
 from woodpecker.logstore.objects import ObjectProxy
@@ -472,7 +473,7 @@ class NodeMaintenance:
         pause_ms = delay_ms(failures, chance, first_ms=RETRY_FIRST_MS, limit_ms=RETRY_LIMIT_MS)
         self._due.put(name, self._now_ms() + pause_ms)
         self._env.observer.count(Counter.BACKGROUND_ERRORS, job="seal")
-        if isinstance(error, Corrupt):
+        if is_damage(error):
             self._env.observer.event(Event.CORRUPT, log=name, where=error.where)
         if failures == 1:
             _log.warning("log %s waits to be sealed: %s", name, error)

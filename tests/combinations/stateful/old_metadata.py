@@ -37,10 +37,6 @@ async def repair(cluster):
     async with cluster.store() as store:
         findings = await apply_repair(store.environment, await plan_repair(store.environment))
     require(not findings.problems, "a repair leaves problems", findings.problems)
-    if findings.changes:
-        # Until now, background work was right to report the old manifests as damage.
-        failures = cluster.town.failures
-        failures[:] = [one for one in failures if "met damage" not in one.text]
     return findings
 
 

@@ -5,13 +5,17 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from tests.unit.client.test_replica import with_snapshots
 
 import woodpecker as wp
+from woodpecker.app.backup.problems import advice_for
 from woodpecker.app.client import connect_through
 from woodpecker.app.repair.store import apply_repair, plan_repair
+from woodpecker.client import snapshot_checks
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import finish_deletions
 from woodpecker.client.retention import drop_trimmed
+from woodpecker.client.snapshots import SnapshotStore
 from woodpecker.codec import keys, notes
 from woodpecker.codec.records import encode_manifest
 from woodpecker.core.manifest import Anchor, Manifest
@@ -19,6 +23,7 @@ from woodpecker.core.staleness import StaleMetadata
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.objects import ObjectMetadata
 from woodpecker.observability.base import SILENT
+from woodpecker.observability.names import Event
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 
@@ -78,6 +83,39 @@ async def test_a_running_client_notices_at_once_and_goes_on_after_the_repair(cli
             await call()
     await repair(client)
     assert await write(log, b"two") == range(1, 2)
+
+
+async def test_old_metadata_is_not_reported_as_damage():
+    events = []
+
+    class Events(type(SILENT)):
+        def event(self, name, **fields):
+            events.append(name)
+
+    async with wp.connect("memory://", background=False, observer=Events()) as client:
+        log = await client.create_log("a")
+        old = await client.environment.catalog.store.list("meta/")
+        await write(log, b"one")
+        await put_back(client, old)
+        for call in (log.verify, log.read().__anext__):
+            with pytest.raises(StaleMetadata) as raised:
+                await call()
+    assert Event.CORRUPT not in events
+    # A backup would advise to delete the log, which a repair brings back whole.
+    assert advice_for([raised.value]) == ""
+
+
+async def test_an_intact_snapshot_is_not_called_damaged_because_the_metadata_is_old(client):
+    log, env = await client.create_log("a"), client.environment
+    old = await env.catalog.store.list("meta/")
+    await with_snapshots(log, 1)
+    manifest, snapshots = await env.catalog.read("a"), SnapshotStore(env, "a", log.log_id, "state")
+    (snapshot,) = await snapshots.kept()
+    await put_back(client, old)
+    with pytest.raises(StaleMetadata):
+        await snapshots.is_damaged(snapshot)
+    with pytest.raises(StaleMetadata):
+        await snapshot_checks._is_intact(env, manifest, "state", snapshot)
 
 
 async def test_an_old_version_of_the_manifests_object_is_refused_and_repaired():

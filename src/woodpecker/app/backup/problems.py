@@ -6,6 +6,7 @@ import logging
 from collections.abc import Sequence
 
 from woodpecker.app.backup.index import Backup
+from woodpecker.core.staleness import is_damage
 from woodpecker.errors import (
     AlreadyExists,
     Corrupt,
@@ -51,7 +52,7 @@ def texts_of(problems: Sequence[WoodpeckerError]) -> tuple[str, ...]:
 
 def advice_for(problems: Sequence[WoodpeckerError]) -> str:
     """Say what to do about the damage that a backup has found in the store, if there is any."""
-    if not any(isinstance(one, Corrupt) for one in problems):
+    if not any(map(is_damage, problems)):
         return ""
     return (
         "Recover what is damaged, or delete and restore it, which loses what was written to it "

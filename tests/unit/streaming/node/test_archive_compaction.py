@@ -13,8 +13,10 @@ from tests.unit.streaming.node.test_archive_reading import fetched, natively
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied
 from tests.unit.streaming.node.test_kafka import opened
 
+from woodpecker.client.objects import LogObjects
 from woodpecker.codec import kafka_records
 from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.core.staleness import closed_error
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
@@ -315,6 +317,24 @@ async def test_a_damaged_slice_is_counted_and_compaction_resumes_once_it_is_rest
         await objects.put(name, data)
         assert await topic.settled(12) == [(1, b"a", b"1")]
         assert leader.archive.figures.damaged_slices == 0
+
+
+@on_virtual_time
+async def test_old_metadata_does_not_make_a_slice_count_as_damaged(monkeypatch, caplog):
+    async def refuse(*_, **__):
+        raise closed_error("p0")
+
+    async with a_topic() as topic:
+        await topic.cluster.create(topic.member, OTHER)
+        await topic.native((b"a", b"0"), (b"a", b"1"))
+        await copied(topic.member)
+        with monkeypatch.context() as patch:
+            patch.setattr(LogObjects, "read", refuse)
+            await topic.set_policy()
+            await asyncio.sleep(SETTLE_S)
+        assert "closed until its journals" in caplog.text
+        assert topic.member.leader.archive.damaged.count() == 0
+        assert await topic.settled(12) == [(1, b"a", b"1")]
 
 
 async def subscribe(topic, name):

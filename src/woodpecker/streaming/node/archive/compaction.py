@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.iceberg.core.names import table_of
 from woodpecker.lazy_dataclasses import dataclass
@@ -270,6 +271,8 @@ class CompactionPass:
                 self._pace.start()
                 yield entries
                 await self._pace.rest()
+        except StaleMetadata:
+            raise
         except (NotFound, Corrupt) as error:
             if self._leader.sequencer.fold.archives.of(self._vcid).find((of.place,)) is not None:
                 raise Damaged(of, error) from error

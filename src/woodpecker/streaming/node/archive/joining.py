@@ -11,6 +11,7 @@ from functools import partial
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.core.disk_space import Copy
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.waves import in_pool
@@ -97,6 +98,8 @@ class Join:
             raise Abandoned
         try:
             yield self._store.where(one)
+        except StaleMetadata:
+            raise
         except (Corrupt, NotFound) as error:
             self._store.damaged.add(self._vcid, one.place, error)
             raise Abandoned from error

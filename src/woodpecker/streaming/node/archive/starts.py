@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of
 from woodpecker.streaming.core.archive.purging import has_inexact_start
@@ -77,6 +78,8 @@ class Starts:
                 continue
             try:
                 start = await exact_start(leader, vcid)
+            except StaleMetadata:
+                raise
             except Corrupt as error:
                 leader.archive.damaged.add(vcid, first.place, error)
                 continue

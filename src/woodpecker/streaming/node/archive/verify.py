@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.codec.compression import Buffer
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -67,6 +68,8 @@ class ArchiveVerifier:
                 if fold.archives.of(vcid).find((one.place,)) is None:
                     continue
                 damage.append(self._corrupt(one, str(error)))
+            except StaleMetadata:
+                raise
             except Corrupt as error:
                 # The original's traceback would keep the data in memory.
                 damage.append(Corrupt(str(error), where=error.where))

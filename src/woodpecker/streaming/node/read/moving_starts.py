@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec import structs
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.archive.expiry import Expiry, limits_of, may_expire, with_holds
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
@@ -97,6 +98,8 @@ async def trim(serving: Serving, vcid: int, before: int) -> None:
         await serving.settled()
     try:
         record = await _record_at(serving, vcid, Position(before))
+    except StaleMetadata:
+        raise
     except Corrupt:
         # A trim is the way to give up damaged messages, so it must work without reading them.
         record = Trim(before=before)

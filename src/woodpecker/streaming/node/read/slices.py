@@ -21,6 +21,7 @@ from functools import partial
 from msgspec import Struct, structs
 
 from woodpecker.codec.compression import Buffer
+from woodpecker.core.staleness import StaleMetadata, is_damage
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -237,7 +238,7 @@ class Slices:
             return None
         except BaseException as error:
             self._drop(stream)
-            if isinstance(error, Corrupt):
+            if is_damage(error):
                 self._on_corrupt(error)
             raise
         finally:
@@ -298,6 +299,8 @@ class Slices:
                 entries = await (
                     self._large_blocks.get((of, info.at), decode) if is_shared else decode()
                 )
+            except StaleMetadata:
+                raise
             except Corrupt as error:
                 lost = of.first_offset if previous is None else previous.end_offset
                 text = f"{error}, so offsets {lost} to {info.end_offset - 1} cannot be read"

@@ -266,6 +266,8 @@ async def _unreadable(records: StreamRecords, log: Log) -> str:
         return ""
     try:
         await _read(log, record.checkpoints[0])
+    except StaleMetadata:
+        raise
     except (Corrupt, NotFound):
         return record.checkpoints[0].object
     return ""

@@ -9,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from woodpecker import Log
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass
@@ -163,7 +164,7 @@ class OffsetIndex:
         try:
             where = f"log {ref.log.name!r} {ref.name}"
             part = decode_part(await ref.log.objects.get(ref.name), where=where)
-        except StoreRefused:
+        except (StoreRefused, StaleMetadata):
             raise
         except (Corrupt, NotFound, InvalidRequest) as error:
             _log.warning(
