@@ -891,6 +891,7 @@ async def test_a_grant_covers_partitions_and_no_channel_that_is_named_like_one(s
         await client.create_channels(["db:5432", "solo"])
     for name, is_allowed in (("db:0", True), ("db:1", True), ("db:5432", False), ("solo:0", False)):
         assert await http(f"/channels/{name}/messages")(service, "db") == is_allowed, name
+        assert await http(f"/channels/{name}")(service, "db") == is_allowed, name
     assert await kafka(fetch_request("db", 1))(service, "db")
     assert not await kafka(fetch_request("db", 5432))(service, "db")
     assert not await kafka(fetch_request("db:5432", 0))(service, "db")

@@ -160,6 +160,15 @@ def test_who_has_read_all_goes_on_after_a_trim_of_everything(cli, channel) -> No
     assert cli.ok("subscribe", channel, "mailer", "--max", "1") == b"new\n"
 
 
+def test_the_first_partition_has_a_name_like_the_others(cli) -> None:
+    cli.ok("channel", "create", "named", "--partitions", "2")
+    parts = cli.json("channel", "describe", "named")["parts"]
+    for number, name in enumerate(("named:0", "named:1")):
+        assert cli.json("channel", "describe", name)["parts"] == [parts[number]]
+        assert list(cli.json("broadcast", f"to-{number}", "--to", name)["positions"]) == [name]
+        assert "is a partition" in cli.fails(3, "cluster", "retention", "--apply-to", name)
+
+
 def test_each_partition_is_trimmed_by_time(cli) -> None:
     cli.ok("channel", "create", "parted", "--partitions", "3")
     for number in range(6):

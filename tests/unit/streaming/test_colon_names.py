@@ -122,3 +122,49 @@ def test_such_users_of_an_older_store_keep_working():
     rules = Rules(users={name: User(name=name) for name in ("a", "a:b")})
     assert users.with_user(rules, "a:b", grants=grants("x")).users["a:b"].grants
     assert "ab:c" in users.with_user(rules, "ab:c").users
+
+
+@pytest.mark.parametrize(
+    ("names", "reached", "reported"),
+    [
+        (["db:0"], [0], ["db:0"]),
+        (["db:0", "db:1"], [0, 1], ["db:0", "db:1"]),
+        (["db"], [0, 1], ["db", "db:1"]),
+        (["db:0", "db"], [0, 1], ["db", "db:1"]),
+    ],
+)
+@on_virtual_time
+async def test_a_broadcast_reaches_the_partitions_that_it_names(names, reached, reported):
+    async with service("db") as (ann, _, _):
+        positions = await ann.broadcast(names, b"x", key="k")
+        assert sorted(positions) == reported
+        assert await ann.broadcast(names, b"x", key="k") == positions
+        channel = await ann.open_channel("db")
+        assert sorted([one.partition async for one in channel.consume(end="tail")]) == reached
+
+
+@on_virtual_time
+async def test_a_separate_channel_keeps_the_name_of_a_first_partition():
+    async with service("late") as (ann, admin, _):
+        own, late = await admin.create_channel("late:0"), await admin.create_channel("late")
+        with pytest.raises(NotFound):
+            await ann.broadcast(["late:0"], b"hidden", key="k")
+        assert list(await admin.broadcast(["late:0"], b"x", key="k")) == ["late:0"]
+        assert (await read(own), await read(late)) == ([b"x"], [])
+
+
+@on_virtual_time
+async def test_a_grant_on_a_name_like_the_first_partitions_does_not_open_the_channel():
+    async with service("db:0") as (ann, admin, _):
+        with pytest.raises(NotFound):
+            await ann.broadcast(["db:0"], b"x", key="k")
+        assert await read(await admin.open_channel("db")) == []
+
+
+@on_virtual_time
+async def test_the_first_partition_is_not_deleted_by_itself():
+    async with service("db") as (_, admin, _):
+        with pytest.raises(NotFound, match="use the name 'db'"):
+            await admin.delete_channel("db:0")
+        with pytest.raises(NotFound):
+            await admin.broadcast(["db:1:0"], b"x", key="k")

@@ -90,10 +90,14 @@ async def _verify_parts(
 
 async def _partitions(records: StreamRecords, name: str) -> list[VchannelRecord]:
     from woodpecker.streaming.codec.records import VCHANNELS
-    from woodpecker.streaming.core.records import Life, partition_name
+    from woodpecker.streaming.core.records import Life, partition_name, topic_if_first
 
     first = (await records.load(VCHANNELS.key(name))).record
     if first is None or first.state is Life.DELETED:
+        if topic := topic_if_first(name):
+            first = (await records.load(VCHANNELS.key(topic))).record
+            if first is not None and first.state is Life.ACTIVE and not first.topic:
+                return [first]
         raise NotFound(f"there is no channel {name!r}: `woodpecker channel list` shows them")
     names = [partition_name(name, number) for number in range(1, first.partitions)]
     others = [(await records.load(VCHANNELS.key(other))).record for other in names]

@@ -77,7 +77,8 @@ async def _work(admin: AdminClient, age_s: int | None, names: list[str]) -> Defa
 
     # A misspelt name should fail before anything has changed.
     for name in names:
-        await admin.channel(name)
+        if topic := (await admin.channel(name)).topic:
+            raise InvalidRequest(f"{name!r} is a partition of {topic!r}: use that channel's name")
     if age_s is not None:
         request = SetDefaultRetention(retention_ms=age_s * 1000 or None)
         await admin.ask(request, "set the default retention", changes=True)

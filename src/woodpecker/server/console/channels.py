@@ -18,6 +18,7 @@ from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, r
 from woodpecker.streaming.auth.requests import without_settings
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.locating import described, locating
 from woodpecker.streaming.client.queues.state import QueueState, total_of
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.default_retention import inherited_ms
@@ -28,7 +29,7 @@ from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import ListChannels, Locate
+from woodpecker.streaming.requests import ListChannels
 
 
 async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
@@ -48,8 +49,8 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
 
 async def describe_channel(backend: Backend, asked: OfPartition) -> answers.ChannelDetail:
     """Describe a channel, its settings and one of its partitions"""
-    located = await backend.ask(Locate(names=(asked.name,)), f"find channel {asked.name!r}")
-    info = next((info for info in located.channels if info.name == asked.name), None)
+    located = await backend.ask(locating(asked.name), f"find channel {asked.name!r}")
+    info = described(asked.name, located.channels)
     if info is None:
         raise NotFound(f"there is no channel {asked.name!r}")
     info = _visible_part(backend, info)

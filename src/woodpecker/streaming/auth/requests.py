@@ -24,6 +24,7 @@ from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, P
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
@@ -189,7 +190,7 @@ async def _ask_as(
             await _check_change(authorizer, request, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
-                await _check(authorizer, Action.WRITE, name, ask)
+                await _check_target(authorizer, name, ask)
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
@@ -257,6 +258,17 @@ async def _check(authorizer: Authorizer, action: Action, name: str, ask: Ask) ->
         found = await ask(requests.Locate(names=(name,)))
         topic = next((channel.topic for channel in found.channels), "")
     authorizer.check(action, name, topic)
+
+
+async def _check_target(authorizer: Authorizer, name: str, ask: Ask) -> None:
+    """Check the target of a broadcast. ``orders:0`` needs the permission to write to ``orders``."""
+    topic = topic_if_first(name)
+    if topic and not (await ask(requests.Locate(names=(name,)))).channels:
+        # The first refusal reads the same as that for a hidden channel of this name.
+        authorizer.check(Action.WRITE, name, topic)
+        authorizer.check(Action.WRITE, topic)
+    else:
+        await _check(authorizer, Action.WRITE, name, ask)
 
 
 async def _create(

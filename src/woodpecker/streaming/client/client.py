@@ -23,7 +23,7 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layouts
-from woodpecker.streaming.client.locating import FIRST_PARTITION, locate, partitions_of
+from woodpecker.streaming.client.locating import locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, as_bytes
 from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.client.policy import (
@@ -35,6 +35,7 @@ from woodpecker.streaming.client.policy import (
     protection_in,
     settings_in,
 )
+from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import (
@@ -214,7 +215,7 @@ class StreamingClient:
                 self._env, request, f"create channel {name!r}", changes=True
             )
         except AlreadyExists:
-            if exist_ok and name.endswith(FIRST_PARTITION):
+            if exist_ok and topic_if_first(name):
                 return await self.open_channel(name)
             raise
         if not exist_ok:
@@ -398,7 +399,8 @@ class StreamingClient:
         """Send one message to several channels, so that all of them get it once or none does.
 
         Args:
-            channels: The names of up to 1,000 channels.
+            channels: Names that stand for up to 1,000 partitions. ``orders:0`` means one partition,
+                and ``orders`` means all, although it is also the ``name`` of ``partition(0)``.
             payload: Up to 64 KiB of bytes.
             key: An id for this broadcast. Repeating a key returns the first result and sends
                 nothing.

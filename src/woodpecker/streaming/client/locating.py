@@ -2,15 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
+
 from woodpecker.core.ids import check_name
 from woodpecker.errors import NotFound
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.core.records import partition_name
+from woodpecker.streaming.core.records import partition_name, topic_if_first
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import Locate
 
-FIRST_PARTITION = ":0"
+
+def locating(name: str) -> Locate:
+    """Return the request for the channels that ``name`` may stand for, the preferred one first."""
+    return Locate(names=(name, topic) if (topic := topic_if_first(name)) else (name,))
+
+
+def described(name: str, found: Sequence[ChannelInfo]) -> ChannelInfo | None:
+    """Pick from the reply to ``locating``, and describe ``orders:0`` like any other partition."""
+    for info in found:
+        if info.name == name:
+            return info
+        if not info.topic:
+            return replace(info, name=name, topic=info.name, partitions=1)
+    return None
 
 
 async def locate(env: Environment, name: str) -> list[ChannelInfo]:
@@ -18,10 +34,8 @@ async def locate(env: Environment, name: str) -> list[ChannelInfo]:
 
     Raises: InvalidRequest, NotFound, Unavailable.
     """
-    wanted = [check_name(name, "channel")]
-    if name.endswith(FIRST_PARTITION):
-        wanted.append(name.removesuffix(FIRST_PARTITION))
-    found = await ask_coordinator(env, Locate(names=wanted), f"open channel {name!r}")
+    request = locating(check_name(name, "channel"))
+    found = await ask_coordinator(env, request, f"open channel {name!r}")
     for info in found.channels:
         return await partitions_of(env, info) if info.name == name else [info]
     raise NotFound(f"there is no channel {name!r}; create_channel() makes one")

@@ -35,6 +35,7 @@ from woodpecker.streaming.core.records import (
     Life,
     VchannelRecord,
     partition_name,
+    topic_if_first,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Position
@@ -111,7 +112,7 @@ class BroadcastManager:
         self._check(request)
         found = await self._find(request.key)
         if found is not None:
-            return found
+            return _as_named(found, request.targets)
         targets = await self._targets(request.targets)
         await wait_for_quotas(self._owners, self._rules(), targets)
         task = self._by_key.get(request.key)
@@ -126,7 +127,7 @@ class BroadcastManager:
             )
             task = self._add(request.key, record.resources)
             self._start(task, self._begin(task, record))
-        return await self._follow(task)
+        return _as_named(await self._follow(task), request.targets)
 
     async def get(self, request: GetBroadcast) -> BroadcastInfo:
         """Return the stored state of a broadcast. Raises: Refused: NOT_FOUND."""
@@ -211,7 +212,7 @@ class BroadcastManager:
         return None if record is None or broadcasts.is_tombstone(record) else record
 
     async def _targets(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
-        """Return all partitions of these channels. Raises: Refused: NOT_FOUND, INVALID."""
+        """Return the partitions that these names stand for. Raises: Refused: NOT_FOUND, INVALID."""
         heads = await self._active(names)
         # A mirror's leader would refuse too, but only after other targets have got the broadcast.
         topics = await self._active(sorted({head.topic for head in heads if head.topic}))
@@ -219,8 +220,12 @@ class BroadcastManager:
             if source_of(topic.attributes) is not None:
                 raise Refused(read_only(topic.name))
         parts = [
-            partition_name(head.name, at) for head in heads for at in range(1, head.partitions)
+            partition_name(name, at)
+            for name, head in zip(names, heads, strict=True)
+            if head.name == name
+            for at in range(1, head.partitions)
         ]
+        heads = list({head.vcid: head for head in heads}.values())
         others = await self._active([name for name in parts if name not in names])
         most = self._settings.broadcast_targets
         if len(heads) + len(others) > most:
@@ -229,7 +234,7 @@ class BroadcastManager:
         return [*heads, *others]
 
     async def _active(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
-        found = await in_waves(self._channel, names, CHECKS_AT_ONCE)
+        found = await in_waves(self._named, names, CHECKS_AT_ONCE)
         missing = [
             name
             for name, record in zip(names, found, strict=True)
@@ -241,6 +246,14 @@ class BroadcastManager:
             )
             raise _refused(ErrorCode.NOT_FOUND, text)
         return [record for record in found if record is not None]
+
+    async def _named(self, name: str) -> VchannelRecord | None:
+        """Return the record of this name, or that of ``orders`` if the name means ``orders:0``."""
+        found = await self._channel(name)
+        if (found is None or found.state is not Life.ACTIVE) and (topic := topic_if_first(name)):
+            first = await self._channel(topic)
+            return None if first is None or first.topic else first
+        return found
 
     async def _channel(self, name: str) -> VchannelRecord | None:
         return (await self._records.load(VCHANNELS.key(name))).record
@@ -524,6 +537,21 @@ def _told(record: BroadcastRecord) -> BroadcastInfo:
         },
         skipped={result.channel: result.skipped for result in record.results if result.skipped},
         reason=record.reason,
+    )
+
+
+def _as_named(info: BroadcastInfo, names: Sequence[str]) -> BroadcastInfo:
+    """Report partition 0 as ``orders:0`` if the caller has named it so."""
+    reported, given = {*info.positions, *info.skipped}, set(names)
+    renamed = {
+        topic: name
+        for name in given - reported
+        if (topic := topic_if_first(name)) and topic not in given
+    }
+    return replace(
+        info,
+        positions={renamed.get(name, name): one for name, one in info.positions.items()},
+        skipped={renamed.get(name, name): why for name, why in info.skipped.items()},
     )
 
 

@@ -39,7 +39,7 @@ from woodpecker.streaming.core.channels.reconciling import Retention, retention_
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
-from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
@@ -402,6 +402,8 @@ def _overtaken(name: str) -> Refused:
 def no_channel(name: str) -> Refused:
     """The refusal for a name that no channel has."""
     text = f"there is no channel {name!r}; `woodpecker channel list` lists the existing ones"
+    if topic := topic_if_first(name):
+        text += f". A partition cannot be changed or deleted by itself, so use the name {topic!r}"
     return Refused(Refusal(kind=ErrorCode.NOT_FOUND, message=text))
 
 

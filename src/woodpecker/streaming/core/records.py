@@ -186,6 +186,14 @@ def partition_name(topic: str, index: int) -> str:
     return f"{topic}:{index}" if index else topic
 
 
+def topic_if_first(name: str) -> str:
+    """Return ``orders`` for ``orders:0``, and "" for a name of any other form.
+
+    Such a name means partition 0 of the topic, unless a separate channel has it.
+    """
+    return name.removesuffix(":0") if name.endswith(":0") else ""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counters:
     """Grow only. ``unfinished``: ids of broadcasts begun and not ended, sorted.

@@ -12,8 +12,9 @@ from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.locating import described, locating
 from woodpecker.streaming.ports import Dialer
-from woodpecker.streaming.requests import Channel, Locate, Request
+from woodpecker.streaming.requests import Channel, Request
 from woodpecker.streaming.requests.splits import RebalancePlan
 from woodpecker.streaming.settings import DEFAULTS
 
@@ -62,8 +63,7 @@ class AdminClient:
 
     async def channel(self, name: str) -> Channel:
         """Return the description of a channel. Raises: NotFound."""
-        found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
-        for info in found.channels:
-            if info.name == name:
-                return info
+        found = await self.ask(locating(name), f"find channel {name!r}")
+        if info := described(name, found.channels):
+            return info
         raise NotFound(f"there is no channel {name!r}: see `woodpecker channel list`")
