@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import pytest
 from msgspec import structs
-from tests.simulation.small_disk import LEAST_DISK_BYTES, MB, Topic, play, run, without_stalls
+from tests.simulation.small_disk import (
+    LEAST_DISK_BYTES,
+    MB,
+    Topic,
+    payload_of,
+    play,
+    run,
+    without_stalls,
+)
 from tests.tiers import first_in_ci, in_ci, size
 from tests.unit.backup.kit import Address, back_up, restored
 from tests.unit.streaming.node.test_metrics import Collector
@@ -143,6 +152,67 @@ def test_a_full_disk_is_reported_as_such_until_it_has_room(caplog, monkeypatch):
     run(Kind.FILE, 1, LEAST_DISK_BYTES // 4, main)
 
 
+def test_the_space_that_is_set_aside_follows_the_store_and_is_given_back():
+    topic = Topic("a", None, 0, 10 * MB)
+
+    async def main(machine):
+        disk = machine.disk
+        async with machine.serving([topic]) as (_, client):
+            await asyncio.sleep(2)
+            least_bytes = disk.aside_bytes
+            with suppress(TimeoutError):
+                await asyncio.wait_for(topic.produce(client), 2)
+            assert disk.aside_bytes == 6 * least_bytes > 0
+            for more_bytes, aside_bytes in ((1 << 40, 0), (-1 << 40, disk.aside_bytes)):
+                disk.total_bytes += more_bytes
+                await asyncio.sleep(15)
+                assert disk.aside_bytes == aside_bytes
+        assert disk.aside_bytes == 0
+
+    run(Kind.FILE, 1, LEAST_DISK_BYTES, main)
+
+
+def test_a_slow_disk_does_not_set_space_aside_after_the_service_has_stopped(monkeypatch):
+    async def main(machine):
+        set_aside, threads = machine.disk.set_aside, []
+
+        async def later(storage, size_bytes):
+            await asyncio.sleep(5 if size_bytes else 0)
+            await set_aside(storage, size_bytes)
+
+        async def in_a_thread(*arguments):
+            threads.append(asyncio.create_task(later(*arguments)))
+            await asyncio.shield(threads[-1])
+
+        monkeypatch.setattr(machine.disk, "set_aside", in_a_thread)
+        async with machine.serving([Topic("a", None, 0, MB)]):
+            await asyncio.sleep(2)
+            assert not threads[0].done()
+        await asyncio.gather(*threads)
+        assert machine.disk.aside_bytes == 0
+
+    run(Kind.FILE, 1, LEAST_DISK_BYTES, main)
+
+
+def test_a_disk_that_another_program_has_filled_recovers_after_a_clean_restart():
+    _, kept = topics = [Topic(name, None, 0, 20 * MB) for name in "ab"]
+
+    async def main(machine):
+        async with machine.serving(topics) as (_, client):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(asyncio.gather(*[one.produce(client) for one in topics]), 8)
+            machine.disk.others_bytes = machine.disk.free_bytes - 30 * MB
+            await asyncio.sleep(2)
+        machine.disk.others_bytes += machine.disk.free_bytes
+        async with asyncio.timeout(120), machine.serving([]) as (_, client):
+            await client.delete_channel("a")
+            async with (await client.open_channel("b")).producer() as producer:
+                await producer.send(payload_of(kept.sent))
+            await kept.check(client)
+
+    run(Kind.FILE, 1, LEAST_DISK_BYTES // 2, main)
+
+
 def on_a_full_disk(work):
     """Run ``work`` with a topic, and a call that has its slices moved by deleting its neighbour."""
     kept, _ = topics = [Topic(name, None, 0, 20 * MB) for name in ("kept", "neighbour")]
@@ -258,7 +328,7 @@ def _move_nothing(monkeypatch):
 
 
 def _set_nothing_aside(monkeypatch):
-    monkeypatch.setattr(disk_space, "set_aside_bytes", lambda _: 0)
+    monkeypatch.setattr(disk_space, "set_aside_bytes", lambda *_: 0)
     fill_and_remedy("delete", "another program")
 
 

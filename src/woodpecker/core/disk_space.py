@@ -23,6 +23,9 @@ space, so a short disk overrides no retention, subscription or backup.
 [C705] Another program can take the headroom too. A short disk therefore keeps some space in a file,
 which is given up only for work that frees space.
 
+[C785] That file grows with the logs, and goes when the disk is no longer short or the service stops.
+It stays on a nearly full disk, where the next start may need it in order to free space.
+
 [C740] A program that is still filling the disk would take that space as well. On a nearly exhausted
 disk, it is therefore given up only once the free space stands still, or after twenty seconds.
 """
@@ -56,6 +59,9 @@ PLANNED_SHARE, FITTING_SHARE = 0.7, 0.8
 # A large disk is measured again before producers could make it short at this speed.
 FASTEST_BYTES_MS = 1 << 20
 LENT_MS = 10_000.0  # for how long the space of C705 stays free after it was needed
+# That space grows in parts, each as large as what records need. A copy begins only if several times
+# its size is free, so every stored byte counts many times.
+ASIDE_PARTS, ASIDE_PER_STORED_BYTE = 6, 16
 STILL_MS, STILL_LOOKS = 1_000.0, 20  # of C740
 SHORTEST_LOOK_MS, LONGEST_LOOK_MS = 250.0, 10_000.0
 
@@ -231,10 +237,26 @@ def to_rewrite(
             yield one.token
 
 
-def set_aside_bytes(disk: DiskSpace) -> int:
-    """Return how much a short disk keeps in a file, where other programs cannot take it [C705]."""
+def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
+    """Return how much a short disk keeps in a file, where other programs cannot take it [C705].
+
+    Args:
+        stored_bytes: what the logs and their archives take of the disk [C785].
+    """
     spare_bytes = disk.free_bytes + disk.aside_bytes - 2 * _last_bytes(disk)
-    return max(min(disk.headroom_bytes * 3 // 8, spare_bytes), disk.aside_bytes)
+    return max(min(_wanted_aside_bytes(disk, stored_bytes), spare_bytes), disk.aside_bytes)
+
+
+def keeps_aside_when_stopped(disk: DiskSpace, room: Room, stored_bytes: int) -> bool:
+    """Return whether that file outlasts a node that stops [C785]."""
+    # A larger file is for the larger logs of another worker.
+    is_shared = disk.aside_bytes > _wanted_aside_bytes(disk, stored_bytes)
+    return room.is_tight and (stored_bytes >= _last_bytes(disk) or is_shared)
+
+
+def _wanted_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
+    part_bytes = max(_last_bytes(disk), 1)
+    return part_bytes * min(1 + ASIDE_PER_STORED_BYTE * stored_bytes // part_bytes, ASIDE_PARTS)
 
 
 def lent_to_copies(disk: DiskSpace) -> DiskSpace:

@@ -94,5 +94,31 @@ def test_the_emptiest_objects_that_fit_are_rewritten_once_nothing_awaits_deletio
 
 def test_the_space_that_is_set_aside_never_takes_the_last_bytes_and_never_shrinks():
     spaces = disk(500), disk(26), disk(10), disk(0, aside_mib=32)
-    assert [disk_space.set_aside_bytes(one) // MIB for one in spaces] == [48, 10, 0, 32]
+    assert [disk_space.set_aside_bytes(one, 100 * MIB) // MIB for one in spaces] == [48, 10, 0, 32]
     assert disk_space.lent_to_copies(disk(1, aside_mib=48)) == disk(41, aside_mib=8)
+
+
+def test_the_space_that_is_set_aside_follows_what_is_stored():
+    sizes = 0, MIB // 4, MIB, 3 * MIB, 1 << 40
+    found = [disk_space.set_aside_bytes(disk(500), one) // MIB for one in sizes]
+    assert found == [8, 8, 24, 48, 48]
+
+
+@pytest.mark.parametrize("stored_kib", [1200, 1535, 2047, 2559])
+def test_what_a_small_store_sets_aside_is_enough_to_copy_all_of_it(stored_kib):
+    size_bytes = stored_kib << 10
+    aside_mib = disk_space.set_aside_bytes(disk(500), size_bytes) // MIB
+    lent = disk_space.lent_to_copies(disk(0, aside_mib))
+    assert disk_space.may_begin_round(lent, MIB, size_bytes)
+    assert disk_space.may_copy(lent, size_bytes, Copy.BULK)
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "aside_mib", "stored_mib", "stays"),
+    [(500, 48, 100, False), (200, 48, 100, True), (200, 8, 0, False), (200, 48, 0, True)],
+)
+def test_it_outlasts_a_stop_only_where_a_nearly_full_disk_has_something_to_free(
+    free_mib, aside_mib, stored_mib, stays
+):
+    space = disk(free_mib, aside_mib)
+    assert disk_space.keeps_aside_when_stopped(space, room_on(space), stored_mib * MIB) is stays

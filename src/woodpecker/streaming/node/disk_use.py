@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -35,6 +36,8 @@ class NodeDisks:
         self._latest: dict[str, tuple[DiskSpace | None, Room]] = {}
         self._due_ms: dict[str, float] = {}
         self._lent_ms: dict[str, float] = {}
+        self._stored_bytes: dict[str, int] = {}
+        self._growing: list[asyncio.Task[None]] = []
 
     async def look(self, storage: str, *, at_once: bool = False) -> tuple[DiskSpace | None, Room]:
         """Return the free space and the room, after measuring them if that is due."""
@@ -45,6 +48,7 @@ class NodeDisks:
         room = disk_space.ample_room(settings.archive_object_bytes)
         if space is not None:
             users = [one for one, used in self.users.items() if used == storage]
+            self._stored_bytes[storage] = settings.workers * sum(one.stored_bytes for one in users)
             room = disk_space.room_on(
                 space,
                 reserve_bytes=settings.workers * sum(one.reserve_bytes for one in users),
@@ -52,11 +56,37 @@ class NodeDisks:
                 object_bytes=settings.archive_object_bytes,
             )
         self._latest[storage], self._due_ms[storage] = (space, room), now_ms + room.look_ms
-        if space is not None and room.is_short and now_ms >= self._lent_ms.get(storage, now_ms):
-            size_bytes = disk_space.set_aside_bytes(space)
-            if size_bytes >= space.aside_bytes + room.round_bytes // 4:
-                await self.disks.set_aside(storage, size_bytes)
+        if space is not None:
+            await self._resize_aside(storage, space, room, now_ms)
         return space, room
+
+    async def _resize_aside(
+        self, storage: str, space: DiskSpace, room: Room, now_ms: float
+    ) -> None:
+        """Let the space that is set aside follow the logs and the free space [C785]."""
+        if not room.is_short:
+            if space.aside_bytes:
+                await self.disks.set_aside(storage, 0)
+        elif now_ms >= self._lent_ms.get(storage, now_ms):
+            size_bytes = disk_space.set_aside_bytes(space, self._stored_bytes[storage])
+            if size_bytes >= space.aside_bytes + room.round_bytes // 4:
+                # A cancelled call would go on in its thread, and could create the file after `stop`.
+                task = self._runtime.spawn(self.disks.set_aside(storage, size_bytes), "set aside")
+                self._growing.append(task)
+                task.add_done_callback(self._growing.remove)
+                await asyncio.shield(task)
+
+    async def stop(self) -> None:
+        """Give the space that is set aside back, once all logs are closed [C785]."""
+        await asyncio.gather(*self._growing)
+        for storage, (_, last) in list(self._latest.items()):
+            if not last.is_short or (space := await self.disks.measure(storage)) is None:
+                continue
+            # The last look is old if this node's logs have moved away.
+            now = disk_space.room_on(space, object_bytes=self._settings.archive_object_bytes)
+            room = last if last.is_tight else now
+            if not disk_space.keeps_aside_when_stopped(space, room, self._stored_bytes[storage]):
+                await self.disks.set_aside(storage, 0)
 
     async def lend(self, storage: str, kept_bytes: int = 0) -> None:
         """Give up the space that is set aside, down to a size, for work that frees more [C705]."""
@@ -87,6 +117,7 @@ class DiskUse:
     Attributes:
         space, room: the result of the last ``look``.
         reserve_bytes: what the log needs in order to free its oldest segment [C700].
+        stored_bytes: what the log and its archive take of the disk.
         is_written: whether it has got messages in the last second.
         status: how the used space divides, or None in a bucket.
     """
@@ -97,7 +128,7 @@ class DiskUse:
     ) -> None:  # fmt: skip
         self.space: DiskSpace | None = None
         self.room = disk_space.ample_room(settings.archive_object_bytes)
-        self.reserve_bytes = self._copy_bytes = 0
+        self.reserve_bytes = self.stored_bytes = self._copy_bytes = 0
         self.is_written = False
         self.status: DiskStatus | None = None
         self._node = node
@@ -128,6 +159,8 @@ class DiskUse:
         self.reserve_bytes = disk_space.reserve_of(
             layout, self._copy_bytes, seals_by_copying=self._log.kind is not Kind.OBJECT
         )
+        log_bytes = sum(one.size_bytes for one in layout.closed) + layout.open_bytes
+        self.stored_bytes = log_bytes + self._figures.stored_bytes + self._figures.unused_bytes
         self._node.users[self] = storage
         self.space, self.room = await self._node.look(storage, at_once=at_once)
 

@@ -350,6 +350,7 @@ class StreamingNode:
         await self.release_all()
         await self._close_owners()
         await self._session.stop()
+        await self._context.disks.stop()
 
     async def abandon(self) -> None:
         """Stop at once without releasing anything or notifying the coordinator, as in a crash."""
