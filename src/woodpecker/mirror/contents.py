@@ -18,6 +18,7 @@ from woodpecker.mirror.link import Compared, Link
 from woodpecker.mirror.source import FETCH_WAIT_MS, SourcePartition, require
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.channel import Channel as Handle
+from woodpecker.streaming.client.channel import consume_parts
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.read.deliveries import BatchConsumption
@@ -111,7 +112,7 @@ async def _read(
     lanes = Lanes(link.mirrors.environment)
     try:
         handle = Handle(link.mirrors.environment, lanes, here)
-        async with handle.consume_batches(start, end="tail") as read:
+        async with consume_parts(handle, start, end="tail") as read:
             yield read
     except OutOfRange as error:
         raise Unavailable(f"{here.name} was trimmed while it was being checked") from error

@@ -216,6 +216,7 @@ class Subscribe:
         unpacks: ``Data`` may be packed, if the consumer has no end.
         unpacks_lazily: that holds with an end too, because frames are unpacked one at a time.
         marks_nulls: records that the server unpacks may get the property ``unpacking.NULLS``.
+        joins: a batch may be divided by the credit, because the client heeds ``Data.more`` [C800].
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -228,6 +229,7 @@ class Subscribe:
     unpacks: bool = False
     unpacks_lazily: bool = False
     marks_nulls: bool = False
+    joins: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,12 +249,14 @@ class Started:
     """Node: delivery begins at ``position``; ``tail``: where the channel's tail was.
 
     ``may_have_gap``: the start was a tick, and messages from that tick on may have been removed.
+    ``marks_ends``: the consumer ``joins``, and this node sets ``Data.more``, unlike older versions.
     """
 
     consumer: int
     position: Position
     tail: Position
     may_have_gap: bool = False
+    marks_ends: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -263,6 +267,8 @@ class Data:
     ``ephemeral``: never persisted, positions mean nothing. ``cost_bytes``: what it takes of the credit.
     ``packed``: the only payload is a record batch of Kafka, whose records are the messages: ``unpacking.spread``.
     ``offset``: Kafka's offset of the first message, or -1. Offsets grow as ``seq + index`` does.
+    ``more``: the batch continues in the consumer's next ``Data``, which may be empty if it is the last.
+    ``unpacked``: the messages are records of a Kafka batch, which the node has unpacked.
     """
 
     consumer: int
@@ -276,6 +282,8 @@ class Data:
     cost_bytes: int = 0
     packed: bool = False
     offset: int = -1
+    more: bool = False
+    unpacked: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

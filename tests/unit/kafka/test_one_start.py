@@ -330,7 +330,8 @@ async def test_aborted_bytes_do_not_count_towards_the_size_limit(kind):
 @on_virtual_time
 async def test_a_slow_consumer_is_not_sent_what_was_deleted_meanwhile(wait_s):
     async with a_topic() as topic:
-        await topic.send("native", [bytes(1_000)] * 100)
+        await topic.send("native", [bytes(1_000)])
+        await topic.send("native", [bytes(1_000)] * 99)
         await asyncio.sleep(wait_s)
         async with topic.channel.consume(end="tail", credit_bytes=2_000) as items:
             assert (await anext(aiter(items))).offset == 0

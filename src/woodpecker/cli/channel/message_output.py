@@ -25,7 +25,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.schemas.avro_types import RECORD_NAME
 from woodpecker.schemas.decoder import Decoder, Undecodable
 from woodpecker.schemas.registry import SchemaRegistry
-from woodpecker.streaming.client.channel import Channel, consume_until
+from woodpecker.streaming.client.channel import Channel, consume_parts, consume_until
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.queues.opening import SharedOptions
@@ -194,7 +194,7 @@ async def _reading(
     """Read up to ``stop``. Without ``--follow``, end before any open Kafka transaction."""
     start, where = request.begin, request.where or ANYTHING
     # This refuses positions in a channel with several partitions, and reads nothing yet.
-    async with channel.consume_batches(start, end=stop, where=where) as batches:
+    async with consume_parts(channel, start, end=stop, where=where) as batches:
         if request.follow:
             async with _explaining_a_wait(runtime, channel):
                 yield batches

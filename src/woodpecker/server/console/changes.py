@@ -18,7 +18,7 @@ from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.server.console.slow_reads import in_time
-from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.read.places import StartInput
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
 from woodpecker.streaming.core.access.permissions import Action
@@ -75,7 +75,7 @@ def _effect(again: int, skipped: int) -> str:
 async def _place(part: Channel, to: str) -> Position:
     """Return the position of the first message at or after ``to``."""
     end = await part.read_point(stable=True)
-    async with part.consume_batches(start_of(to, "to"), end=end) as batches:
+    async with consume_parts(part, start_of(to, "to"), end=end) as batches:
         async for batch in batches:
             return batch[0].position
     return end
@@ -89,7 +89,7 @@ async def _between(
 
     async def count_from(start: StartInput) -> int:
         count = 0
-        async with part.consume_batches(start, end=end, where=state.where) as batches:
+        async with consume_parts(part, start, end=end, where=state.where) as batches:
             async for batch in batches:
                 count += len(batch)
                 if backend.runtime.monotonic_ms() > until_ms:

@@ -21,7 +21,7 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
-from woodpecker.streaming.client.channel import Channel, consume_last
+from woodpecker.streaming.client.channel import Channel, consume_last, consume_parts
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
@@ -294,7 +294,7 @@ async def _between(
     if wanted is None or wanted.is_empty:
         batches = consume_last(channel, start, end, limit)
     else:
-        batches = channel.consume_batches(start, end=end, where=wanted.where)
+        batches = consume_parts(channel, start, end=end, where=wanted.where)
     async with batches:
         async for batch in batches:
             newest.add(await wanted.select(batch) if wanted else batch)
@@ -328,7 +328,7 @@ class LiveTail:
     async def follow(self, channel: Channel) -> None:
         """Collect messages until the task is cancelled or fails."""
         try:
-            async with channel.consume_batches("latest", where=self._wanted.where) as batches:
+            async with consume_parts(channel, "latest", where=self._wanted.where) as batches:
                 async for new in batches:
                     batch = await self._wanted.select(new)
                     await self._decoding.load(batch[-TAIL_MOST:])

@@ -24,7 +24,7 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, shown
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
-from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.read.places import parse_start
 from woodpecker.streaming.core.values import Position
@@ -326,11 +326,11 @@ async def _batches(
     elif _is_seq(start) and int(start.partition(".")[0]) > end.seq:
         return
     try:
-        async with part.consume_batches(place, end=end) as batches:
+        async with consume_parts(part, place, end=end) as batches:
             async for batch in batches:
                 yield batch
     except OutOfRange:
         # Retention has removed the position, so everything that is left is still to be searched.
-        async with part.consume_batches("earliest", end=end) as batches:
+        async with consume_parts(part, "earliest", end=end) as batches:
             async for batch in batches:
                 yield batch

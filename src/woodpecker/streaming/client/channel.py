@@ -210,7 +210,8 @@ class Channel(ChannelAdmin):
     ) -> Consumption[Any]:
         """Return an async iterator over the messages from ``start`` on.
 
-        Nothing is requested from the service until you start to iterate.
+        Nothing is requested from the service until you start to iterate. The iterator never waits
+        between the messages of a transaction or a ``send_many``, so no other task runs there.
 
         Args:
             start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
@@ -228,7 +229,8 @@ class Channel(ChannelAdmin):
             InvalidRequest: ``start`` or ``end`` is invalid. ``Consumption`` lists the errors during
                 iteration.
         """
-        asked = self._asked(start, end, where, ticks=ticks)
+        asked = self._asked(start, end, where, ticks=ticks, whole=True)
+        asked.steps = True
         return Consumption.over(ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes))
 
     def consume_batches(
@@ -241,10 +243,11 @@ class Channel(ChannelAdmin):
     ) -> BatchConsumption:
         """Return an async iterator over lists of messages, which is faster than ``consume``.
 
-        Each list holds messages that were written together, or a whole transaction. The arguments
-        and errors are those of ``consume``, except that there is no ``ticks``.
+        Each list holds messages that were written together. A transaction, a ``send_many`` and a
+        Kafka batch are never divided, except by ``start``, ``end``, ``where``, a trim or compaction.
+        The arguments and errors are those of ``consume``, except that there is no ``ticks``.
         """
-        asked = self._asked(start, end, where, ticks=False)
+        asked = self._asked(start, end, where, ticks=False, whole=True)
         return BatchConsumption.over(
             ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes)
         )
@@ -505,7 +508,9 @@ class Channel(ChannelAdmin):
         point = await self._layout.read_point(self._info)
         return point.stable if stable and point.stable is not None else point.position
 
-    def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
+    def _asked(
+        self, start: StartInput, end: StopInput, where: Where, *, ticks: bool, whole: bool = False
+    ) -> Asked:
         now_us = self._env.runtime.now_us()
         return Asked(
             vcid=self.vcid,
@@ -514,13 +519,23 @@ class Channel(ChannelAdmin):
             stop=parse_stop(absolute(end, now_us)),
             where=as_where(where),
             ticks=ticks,
+            whole=whole,
         )
+
+
+def consume_parts(
+    channel: Channel, start: StartInput, *, end: StopInput = None, where: Where = ANYTHING
+) -> BatchConsumption:
+    """Like ``Channel.consume_batches``, but save memory by yielding a large batch in parts."""
+    lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
+    asked = channel._asked(start, end, where, ticks=False)  # noqa: SLF001  likewise
+    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None))
 
 
 def consume_last(
     channel: Channel, start: StartInput, end: StopInput, count: int
 ) -> BatchConsumption:
-    """Like ``Channel.consume_batches``, for a reader that keeps only the last ``count`` messages."""
+    """Like ``consume_parts``, for a reader that keeps only the last ``count`` messages."""
     lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
     asked = channel._asked(start, end, ANYTHING, ticks=False)  # noqa: SLF001  likewise
     asked.last = count
@@ -530,7 +545,7 @@ def consume_last(
 def consume_until(
     channel: Channel, start: StartInput, ends: Sequence[StopInput], where: Where
 ) -> BatchConsumption:
-    """Like ``Channel.consume_batches``, with an end of its own for each partition."""
+    """Like ``consume_parts``, with an end of its own for each partition."""
     lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
     asked = channel._asked(start, "tail", where, ticks=False)  # noqa: SLF001  likewise
     stops = [parse_stop(end) for end in ends]

@@ -254,7 +254,7 @@ class ConsumeReady(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class Subscribe(_message.Message):
-    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls")
+    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +265,7 @@ class Subscribe(_message.Message):
     UNPACKS_FIELD_NUMBER: _ClassVar[int]
     UNPACKS_LAZILY_FIELD_NUMBER: _ClassVar[int]
     MARKS_NULLS_FIELD_NUMBER: _ClassVar[int]
+    JOINS_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     vcid: int
     start: _values_pb2.Start
@@ -275,7 +276,8 @@ class Subscribe(_message.Message):
     unpacks: bool
     unpacks_lazily: bool
     marks_nulls: bool
-    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ...) -> None: ...
+    joins: bool
+    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ..., joins: bool = ...) -> None: ...
 
 class Unsubscribe(_message.Message):
     __slots__ = ("consumer",)
@@ -288,19 +290,21 @@ class AskProgress(_message.Message):
     def __init__(self) -> None: ...
 
 class Started(_message.Message):
-    __slots__ = ("consumer", "position", "tail", "may_have_gap")
+    __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TAIL_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_GAP_FIELD_NUMBER: _ClassVar[int]
+    MARKS_ENDS_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     position: _values_pb2.Position
     tail: _values_pb2.Position
     may_have_gap: bool
-    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ...) -> None: ...
+    marks_ends: bool
+    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ..., marks_ends: bool = ...) -> None: ...
 
 class Data(_message.Message):
-    __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset")
+    __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset", "more", "unpacked")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SEQS_FIELD_NUMBER: _ClassVar[int]
     TICKS_FIELD_NUMBER: _ClassVar[int]
@@ -312,6 +316,8 @@ class Data(_message.Message):
     COST_BYTES_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    UNPACKED_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     seqs: _containers.RepeatedScalarFieldContainer[int]
     ticks: _containers.RepeatedScalarFieldContainer[int]
@@ -323,7 +329,9 @@ class Data(_message.Message):
     cost_bytes: int
     packed: bool
     offset: int
-    def __init__(self, consumer: _Optional[int] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., low: _Optional[int] = ..., term: _Optional[int] = ..., ephemeral: bool = ..., cost_bytes: _Optional[int] = ..., packed: bool = ..., offset: _Optional[int] = ...) -> None: ...
+    more: bool
+    unpacked: bool
+    def __init__(self, consumer: _Optional[int] = ..., seqs: _Optional[_Iterable[int]] = ..., ticks: _Optional[_Iterable[int]] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., low: _Optional[int] = ..., term: _Optional[int] = ..., ephemeral: bool = ..., cost_bytes: _Optional[int] = ..., packed: bool = ..., offset: _Optional[int] = ..., more: bool = ..., unpacked: bool = ...) -> None: ...
 
 class Progress(_message.Message):
     __slots__ = ("position", "tick", "proof_age_ms", "consumers")

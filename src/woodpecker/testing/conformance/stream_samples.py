@@ -158,6 +158,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         where=WHERE,
         credit_bytes=1 << 16,
         ticks=True,
+        joins=True,
         unpacks=True,
         unpacks_lazily=True,
         marks_nulls=True,
@@ -177,9 +178,11 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.ConsumeReady(term=3),
     frames.Started(consumer=1, position=PLACE, tail=BARE),
-    frames.Started(consumer=1, position=PLACE, tail=BARE, may_have_gap=True),
+    frames.Started(consumer=1, position=PLACE, tail=BARE, may_have_gap=True, marks_ends=True),
     frames.Data(
         consumer=1,
+        more=True,
+        unpacked=True,
         seqs=[7, 7],
         ticks=[11, 12],
         messages=FULL,

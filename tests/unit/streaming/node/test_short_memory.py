@@ -33,7 +33,8 @@ async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypat
         if source == "archive":
             await archive_all(member)
         paused = [
-            await consume(cluster, member, gives_credit=False, credit_bytes=600) for _ in range(6)
+            await consume(cluster, member, gives_credit=False, credit_bytes=600, joins=True)
+            for _ in range(6)
         ]
         reader = await consume(cluster, member)
         assert await reader.until(len(PAYLOADS)) == PAYLOADS
@@ -44,6 +45,8 @@ async def test_consumers_without_credit_make_room_and_continue_exactly(monkeypat
         for one in [*paused, reader]:
             await one.until(len(PAYLOADS))
             assert one.got == reader.got
+            ends = [data.messages.payloads[-1] for data in one.data if not data.more]
+            assert ends == (PAYLOADS[11:] if is_txn else PAYLOADS[5::6])
             await one.close()
 
 
@@ -81,7 +84,7 @@ async def test_credit_that_arrives_together_with_the_last_check_is_used():
     async with shared_log(budget_bytes=64_000, tail_bytes=1) as (cluster, member, producing, _):
         await producing.put(*PAYLOADS)
         await archive_all(member)
-        slow = await consume(cluster, member, gives_credit=False, credit_bytes=600)
+        slow = await consume(cluster, member, gives_credit=False, credit_bytes=600, joins=True)
         await asyncio.sleep(1)
         memory = member.node.memory
         (park,) = memory._watched

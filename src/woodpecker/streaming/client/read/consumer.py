@@ -1,4 +1,8 @@
-"""One consumer: where it is, and what has come for it and was not taken yet."""
+"""One consumer: where it is, and what has come for it and was not taken yet.
+
+[C801] A consumer that asks for whole batches hands out no part before the last one has arrived. Its
+place stays before the batch until then, so after a broken stream it reads the batch again.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from typing import NamedTuple
 
 from woodpecker.codec.kafka_compression import is_installed
 from woodpecker.codec.kafka_records import RecordColumns, read_head
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
@@ -21,6 +25,8 @@ from woodpecker.streaming.unpacking import Unpacker, spread
 
 LEAST_CREDIT_BYTES = 4 << 10
 FRAME_BYTES = 256  # what a frame costs that does not say
+# These are far above the limits of a transaction. Only a compressed Kafka batch can exceed them.
+JOINED_MAX_MESSAGES, JOINED_MAX_BYTES = 500_000, 256 << 20
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -35,6 +41,7 @@ class Delivery(NamedTuple):
     visit: int = 0  # the subscribing that brought it
     frame: Data | None = None  # instead of messages, if frames were asked for
     records: RecordColumns | None = None  # the part of a packed frame that is handed over
+    more: bool = False  # the batch continues in the next delivery
 
 
 @dataclass(slots=True, kw_only=True)
@@ -50,6 +57,9 @@ class Asked:
     frames: bool = False  # deliver stored messages as they came, without an object for each
     warns: bool = True  # log that a start at a tick may have missed messages
     last: int = 0  # unless 0, all but this many messages at the end of a Kafka batch may be skipped
+    whole: bool = False  # join the parts of each batch; not with ``frames`` or ``last``
+    steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
+    is_strict: bool = False  # with ``whole``: rather fail than hand out a part
 
 
 def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
@@ -91,6 +101,10 @@ class Consumer:
         # A Kafka batch stays packed at the head of the queue until its last part is taken.
         self._unpacking: Iterator[tuple[int, Delivery | None]] | None = None
         self._work = WorkBudget()
+        # The parts that were taken from the queue, of a batch whose last part is still to come.
+        self._joined: list[Message] = []
+        self._joined_bytes = 0
+        self._part_end: Position | None = None  # after the newest part, while more are to arrive
         self._visit = 0
         self._held_bytes = 0  # came and is not done with
         self._due_bytes = 0  # done with, and not given back as credit
@@ -114,10 +128,18 @@ class Consumer:
             unpacks=is_installed(),
             unpacks_lazily=asked.frames or asked.last > 0,
             marks_nulls=asked.frames,
+            joins=True,
         )
 
     def on_started(self, frame: Started) -> None:
         """Delivery begins."""
+        if self._asked.is_strict and not frame.marks_ends:
+            text = (
+                f"the leader of channel {self._asked.channel!r} runs version 0.5.0 or older, which "
+                "does not say where a transaction ends: upgrade all members first"
+            )
+            self.end(InvalidRequest(text))
+            return
         self.has_started = True
         self.attempt = 0
         self.tail = frame.tail
@@ -135,19 +157,24 @@ class Consumer:
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""
+        if self.is_over:
+            return
         if self._asked.frames or frame.packed:
             self._on_frame(frame)
             return
         messages = list(from_data(frame))
-        place = messages[-1].position if messages and not frame.ephemeral else None
+        place = messages[-1].position.after() if messages and not frame.ephemeral else None
+        more = frame.more and self._asked.whole and not (frame.unpacked and self._asked.steps)
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(m.size_bytes for m in messages)
         if self._from_tick:
-            messages = self._not_older(messages)
-        if place is not None:
-            self._receive_to(place.after())
+            messages = self._not_older(messages, may_repeat=more)
+        place = place or self._part_end
+        self._part_end = place if more else None
+        if place is not None and not more:
+            self._receive_to(place)
         self._held_bytes += cost_bytes
-        reached = self.next or Position(0)
-        self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit))
+        reached = self._part_end or self.next or Position(0)
+        self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit, more=more))
         self.on_change()
 
     def _on_frame(self, frame: Data) -> None:
@@ -171,15 +198,17 @@ class Consumer:
         if self.tail is None or self.tail < place:
             self.tail = place
 
-    def _not_older(self, messages: list[Message]) -> list[Message]:
+    def _not_older(self, messages: list[Message], *, may_repeat: bool) -> list[Message]:
         """Without those before the time that was asked for, which may still have to come."""
         kept = [message for message in messages if message.tick >= self._from_tick]
-        if any(not message.is_ephemeral for message in kept):
+        if not may_repeat and any(not message.is_ephemeral for message in kept):
             self._from_tick = 0  # ticks grow
         return kept
 
     def on_progress(self, frame: Progress) -> None:
         """Nothing for this consumer below a place, or nothing up to a time."""
+        if self.is_over:
+            return
         if self.tail is None or self.tail < frame.position:
             self.tail = frame.position
         signal = None
@@ -198,8 +227,16 @@ class Consumer:
         self.on_change()
 
     def on_detached(self) -> None:
-        """Note that the leader no longer knows it."""
+        """Note that the leader no longer knows it, and drop the parts of an unfinished batch."""
         self.is_on = False
+        if self._part_end is None:
+            return
+        self._part_end = None
+        while self._queue and self._queue[-1].more:
+            self._held_bytes -= self._queue.pop().cost_bytes
+        # Otherwise the joined parts belong to an earlier batch, whose end is in the queue.
+        if not self._queue:
+            self._joined, self._joined_bytes = [], 0
 
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
@@ -210,14 +247,52 @@ class Consumer:
 
     def take(self) -> Delivery | None:
         """The next delivery, if one is ready. Otherwise ``on_change`` says when to ask again."""
+        while (part := self._take_part()) is not None:
+            if not (part.more or self._joined):
+                return part
+            self._joined += part.messages
+            if part.more:
+                self._joined_bytes += sum([message.size_bytes for message in part.messages])
+                if (
+                    len(self._joined) <= JOINED_MAX_MESSAGES
+                    and self._joined_bytes <= JOINED_MAX_BYTES
+                ):
+                    # The rest cannot arrive without this credit.
+                    self.give_back(part)
+                    continue
+                if not self._may_cut(part.place):
+                    return None
+            messages, self._joined, self._joined_bytes = self._joined, [], 0
+            return part._replace(messages=messages)
+        return None
+
+    def _may_cut(self, place: Position) -> bool:
+        """Prepare to hand out a part of a batch that is too large to join, or else end."""
+        text = (
+            f"channel {self._asked.channel!r}: the batch at seq {place.seq} has more than "
+            f"{JOINED_MAX_MESSAGES:,} messages or {JOINED_MAX_BYTES >> 20} MiB"
+        )
+        if self._asked.is_strict:
+            self._queue.clear()
+            self._joined, self._unpacking = [], None
+            self.end(InvalidRequest(f"{text}, so it cannot be read whole: send smaller batches"))
+            return False
+        _log.warning("%s, so it is delivered in parts", text)
+        self.next = max(place, self.next or place)
+        return True
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether it has taken the first parts of a batch, whose credit may be due."""
+        return self._part_end is not None
+
+    def _take_part(self) -> Delivery | None:
         if not self._queue:
             return None
         first = self._queue[0]
         if first.frame is None or not first.frame.packed:
             return self._queue.popleft()
-        self._unpacking = self._unpacking or _parts_of(
-            first, self._asked.last, as_frames=self._asked.frames
-        )
+        self._unpacking = self._unpacking or _parts_of(first, self._asked)
         while not self._work.is_spent:
             work, part = next(self._unpacking)
             self._work.charge(work)
@@ -274,11 +349,9 @@ def _place_in(frame: Data, index: int) -> Position:
     return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
 
 
-def _parts_of(
-    packed: Delivery, last: int, *, as_frames: bool
-) -> Iterator[tuple[int, Delivery | None]]:
+def _parts_of(packed: Delivery, asked: Asked) -> Iterator[tuple[int, Delivery | None]]:
     """Yield the work of each step, and the part that it has unpacked. Only the last has a cost."""
-    frame = packed.frame
+    frame, last, as_frames = packed.frame, asked.last, asked.frames
     assert frame is not None
     unpacker = Unpacker(frame.messages.payloads[0])
     for work in unpacker.opening:
@@ -301,4 +374,6 @@ def _parts_of(
             part = part._replace(
                 place=packed.place, cost_bytes=packed.cost_bytes, visit=packed.visit
             )
+        elif asked.whole and not asked.steps:
+            part = part._replace(more=True)
         yield work, part

@@ -68,6 +68,8 @@ class Deliveries:
             consumer.give_back(self._given)
             self._lane.wake(consumer)
         delivery = self._given = consumer.take()
+        if delivery is None and consumer.is_joining:
+            self._lane.wake(consumer)
         if delivery is None and consumer.is_exhausted:
             self._lane.leave(consumer)
             if consumer.error is not None:

@@ -135,6 +135,9 @@ class PartitionSubscription:
             stop=NO_STOP,
             where=state.where,
             ticks=False,
+            channel=self._info.name,
+            whole=True,
+            steps=True,
         )
         self._deliveries = Deliveries(self._lane, asked, None)
         self._deliveries.consumer.on_change = self._changed

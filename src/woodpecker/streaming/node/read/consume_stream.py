@@ -205,7 +205,11 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             tail = max(leader.subscriptions.before_own_records(tail), begin.position)
         self._outbox.put(
             frames.Started(
-                consumer=wish.consumer, position=begin.position, tail=tail, may_have_gap=has_gap
+                consumer=wish.consumer,
+                position=begin.position,
+                tail=tail,
+                may_have_gap=has_gap,
+                marks_ends=wish.joins,
             )
         )
         place.seat = leader.listeners.join(consumer)

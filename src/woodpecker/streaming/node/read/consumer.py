@@ -45,6 +45,7 @@ from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.consumer_memory import ConsumerMemory
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
 from woodpecker.streaming.node.read.outgoing_batches import (
+    NO_MORE,
     OutgoingBatch,
     Unpacking,
     outgoing_of,
@@ -101,6 +102,11 @@ class ServedConsumer:
         # Credit counts compressed bytes, so a short read that unpacks on arrival would get too much.
         self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
         self._marks_nulls = wish.marks_nulls
+        self._joins = wish.joins
+        # True while the client waits for the rest of a batch [C800].
+        self._owes_more = False
+        # The first of the messages that were last put back.
+        self._put_back_at = Position(-1)
         self._stop = _stop_of(wish.stop, serving)
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
@@ -182,7 +188,7 @@ class ServedConsumer:
 
     def progress(self) -> Position | None:
         """Return a position from which the client can resume, or None while messages wait [C31]."""
-        if self._is_holding or self._is_completing or self.is_ended:
+        if self._is_holding or self._is_completing or self._owes_more or self.is_ended:
             return None
         if self._reader.is_at_tail:
             return self._serving.position
@@ -266,8 +272,9 @@ class ServedConsumer:
             return
         self._charge(-self._charged_bytes)
         seq, index = held.seqs[0], held.indexes[0] if held.indexes else 0
+        self._put_back_at = Position(seq, index, held.ticks[0], held.low, held.term)
         if source is None:
-            self._reader.put_back(Position(seq, index, held.ticks[0], held.low, held.term))
+            self._reader.put_back(self._put_back_at)
         else:
             skip = index if source.is_txn else seq - source.seq
             self._pending, self._is_completing = structs.replace(source, skip=skip), True
@@ -410,6 +417,11 @@ class ServedConsumer:
     def _after_taking(self) -> None:
         if self.is_ended or self._is_holding:
             return
+        if self._owes_more:
+            if self._is_completing or self._reader.assembly.next <= self._put_back_at:
+                return
+            # The filter, the end bound or compaction has left nothing of the rest.
+            self._put(NO_MORE)
         if self.has_stop and self._is_past(self._reader.assembly.next, self._reader.last_tick):
             position = self._reader.assembly.next
             self.end(frames.ConsumerEnded(consumer=self.number, position=position))
@@ -479,12 +491,8 @@ class ServedConsumer:
         while (held := self._held or self._unpack_more()) is not None:
             if not self._reader.is_at_tail and self._refuse_if_removed(held):
                 return False
-            fits, self._held = held.split(self._credit)
+            fits, self._held = self._divide(held)
             if fits is not None:
-                self._put(fits)
-            if self._held is not None and self._credit >= self._most_credit:
-                # A message larger than the whole credit would wait forever, so it is sent anyway.
-                fits, self._held = self._held.first()
                 self._put(fits)
             if self._held is not None:
                 return False
@@ -492,6 +500,17 @@ class ServedConsumer:
             return False
         self._after_taking()
         return not self.is_ended
+
+    def _divide(self, held: OutgoingBatch) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
+        """Split into what may be sent now, and the rest [C800]."""
+        # What is larger than the whole credit would wait forever, so it is sent once all is back.
+        has_all = self._credit >= self._most_credit
+        if not self._joins:
+            return (
+                held.first_frame() if has_all or held.cost_bytes <= self._credit else (None, held)
+            )
+        fits, rest = held.split(self._credit)
+        return held.first() if fits is None and has_all else (fits, rest)
 
     def _unpack_more(self) -> OutgoingBatch | None:
         """Return the next messages of a batch, unless it ends or others must run first."""
@@ -533,7 +552,8 @@ class ServedConsumer:
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
         self._serving.counts.delivered(self.vcid, outgoing.count, outgoing.cost_bytes)
-        self._outbox.put(outgoing.frame(self.number), outgoing.cost_bytes)
+        self._owes_more = outgoing.more and self._joins
+        self._outbox.put(outgoing.frame(self.number, joins=self._joins), outgoing.cost_bytes)
 
     # --- reading the log ---
 
@@ -625,6 +645,9 @@ class ServedConsumer:
                 await self._wait()
             if self.is_ended:
                 return
+            if self._owes_more and entry.seq > self._put_back_at.seq:
+                # Compaction has removed the messages that were put back.
+                self._put(NO_MORE)
             start = self._reader.take(entry)
             self._source, self._charged_bytes = None, entry.size_bytes
             self._charge(self._charged_bytes)

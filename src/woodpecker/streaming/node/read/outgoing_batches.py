@@ -1,8 +1,11 @@
 """Turns deliveries into Data frames, applying the consumer's filter, end bound and credit.
 
 A plain batch without a filter is passed on unchanged. Single messages are inspected only when some
-of them must be selected. Large native batches are decoded and filtered in steps. Only the credit
-divides them into frames, because ``consume_batches`` yields a transaction as one list.
+of them must be selected. Large native batches are decoded and filtered in steps, but sent
+only after the last step. Kafka batches that the server unpacks are sent in parts.
+
+[C800] Every part but the last has ``more`` set. A client that does not join parts gets a native
+batch in one frame, unless it cannot fit into one.
 """
 
 from __future__ import annotations
@@ -18,7 +21,14 @@ from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.read.assembly import Delivery, join
 from woodpecker.streaming.core.read.filters import passing
-from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Stop, Where
+from woodpecker.streaming.core.values import (
+    ANYTHING,
+    TYPE_MAX_CHARS,
+    EndForm,
+    Position,
+    Stop,
+    Where,
+)
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.message_columns import (
     WORK_VALUES,
@@ -41,6 +51,9 @@ from woodpecker.streaming.unpacking import Unpacker
 SMALL_BYTES, SMALL_FILTERED_BYTES = 64 << 10, 4 << 10
 FEW_PROPERTIES = 16  # in a filter
 WORK_BYTES = 4 << 10  # sending this much is one unit of work
+# Clients accept frames of 80 MiB. The overheads in a message's cost exceed those of its encoding.
+FRAME_MAX_BYTES = 79 << 20
+_TYPE_MAX_BYTES = 4 * TYPE_MAX_CHARS
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
@@ -49,6 +62,8 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
     Attributes:
         packed: the number of messages if they are packed in one Kafka record batch, otherwise 0.
         offset: Kafka's offset of the first message, or -1 if it has none.
+        more: further messages of the same batch may follow.
+        unpacked: the messages are records of a Kafka batch.
     """
 
     seqs: Sequence[int]
@@ -61,14 +76,16 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
     ephemeral: bool = False
     packed: int = 0
     offset: int = -1
+    more: bool = False
+    unpacked: bool = False
 
     @property
     def count(self) -> int:
         """The number of messages, including those inside a packed batch."""
         return self.packed or len(self.seqs)
 
-    def frame(self, consumer: int) -> Data:
-        """Build the Data frame for a consumer."""
+    def frame(self, consumer: int, *, joins: bool = False) -> Data:
+        """Build the Data frame for a consumer, which may be one that ``joins`` parts."""
         return Data(
             consumer=consumer,
             seqs=self.seqs,
@@ -81,6 +98,8 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
             cost_bytes=self.cost_bytes,
             packed=bool(self.packed),
             offset=self.offset,
+            more=self.more and joins,
+            unpacked=self.unpacked,
         )
 
     def offset_at(self, number: int) -> int:
@@ -103,6 +122,19 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         assert head is not None
         return head, rest
 
+    def first_frame(self) -> tuple[OutgoingBatch, OutgoingBatch | None]:
+        """Split into as much as fits into one frame, which is nearly always all, and the rest."""
+        types = self.messages.types
+        if self.cost_bytes + _TYPE_MAX_BYTES * len(types) <= FRAME_MAX_BYTES:
+            return self, None
+        # Types use no credit, but they do use room in a frame.
+        costs = list(_costs(self.messages))
+        sizes = map(add, costs, map(len, map(str.encode, types))) if types else costs
+        count = max(1, bisect_right(list(accumulate(sizes)), FRAME_MAX_BYTES))
+        head, rest = self.divide(count, sum(costs[:count]))
+        assert head is not None
+        return head, rest
+
     def divide(
         self, count: int, cost_bytes: int
     ) -> tuple[OutgoingBatch | None, OutgoingBatch | None]:
@@ -122,14 +154,21 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
                 messages=cut(self.messages, a, b),
                 cost_bytes=cost,
                 offset=self.offset_at(a),
+                more=more,
             )
-            for a, b, cost in (
-                (0, count, cost_bytes),
-                (count, len(self.seqs), rest_bytes),
+            for a, b, cost, more in (
+                (0, count, cost_bytes, True),
+                (count, len(self.seqs), rest_bytes, self.more),
             )
         ]
         return parts[0], parts[1]
 
+
+# Ends a batch whose last part said that more may follow.
+NO_MORE = OutgoingBatch(
+    seqs=(), indexes=(), ticks=(), messages=Messages(payloads=()),
+    cost_bytes=ENTRY_OVERHEAD_BYTES, low=-1, term=0,
+)  # fmt: skip
 
 # The work of each step, and the messages that it has produced.
 Unpacking = Iterator[tuple[int, OutgoingBatch | None]]
@@ -262,8 +301,10 @@ def _unpacking(
 ) -> Unpacking:
     unpacker = Unpacker(batch)
     yield from zip(unpacker.opening, repeat(None))
-    for number in unpacker.parts_from(first_index):
+    numbers = unpacker.parts_from(first_index)
+    for number in numbers:
         work, part = unpack_part(source, unpacker, number, marks_nulls=marks_nulls)
+        part = structs.replace(part, more=number != numbers[-1], unpacked=True)
         skip = bisect_left(part.indexes or (0,), first_index)
         yield work + len(where.properties) // WORK_VALUES, _selected(part, skip, where, stop)
         if _end(part, stop) < part.count:

@@ -275,12 +275,16 @@ def _missing(book: Book, history: History) -> list[rules.Fault]:
 async def _read(
     channel: Channel, start: Position | int, end: Position, where: Where = ANYTHING
 ) -> list[Shown]:
-    return [
-        shown(message)
-        async for messages in channel.consume_batches(start, end=end, where=where)
-        for message in messages
-        if not message.is_ephemeral
-    ]
+    found: list[Shown] = []
+    async for messages in channel.consume_batches(start, end=end, where=where):
+        stored = [shown(message) for message in messages if not message.is_ephemeral]
+        # The messages of a transaction or a Kafka batch share their seq.
+        if found and stored and found[-1].position.seq == stored[0].position.seq:
+            raise AssertionError(
+                f"C801: {channel.name} has a list that ends at {found[-1].position}"
+            )
+        found += stored
+    return found
 
 
 def _payloads(piece: LogBatch) -> Sequence[bytes]:
