@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from confluent_kafka import Consumer, Producer, TopicPartition
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 from tests.integration.cluster_kit import command
 from tests.integration.console.browser_kit import chromium, done, running, watched
 from tests.integration.console.console_kit import HOSTILE, api, ask, fill
@@ -25,6 +25,7 @@ from tests.unit.schemas.kit import ORDER, Registry, serving
 import woodpecker as wp
 from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.memory import Purpose
 
 PAGES = {
     "": "Overview",
@@ -99,6 +100,31 @@ def test_every_page_is_fit_for_everybody(browser: Browser, service: Serving, pat
                 (each["id"], [node["html"][:200] for node in each["nodes"][:3]]) for each in serious
             ]
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), scheme
+
+
+def test_the_table_of_memory_fits_a_usual_window(browser: Browser, service: Serving) -> None:
+    def short_of_memory(route: Route) -> None:
+        found = route.fetch().json()
+        for member in found["members"]:
+            member["memory"] = {
+                "budget_bytes": 2 << 30,
+                "held_bytes": dict.fromkeys(Purpose, 123 << 20),
+                "waiting": 1234,
+                "waiters": [f"billing-consumer-{n} at 192.0.2.{n}:50000" for n in range(3)],
+            }
+        route.fulfill(json=found)
+
+    with watched(browser) as page:
+        page.set_viewport_size({"width": 1280, "height": 720})
+        page.route("**/api/v1/members", short_of_memory)
+        _open(page, service, "members")
+        table = page.get_by_role("region", name="Memory")
+        expect(table).to_contain_text("billing-consumer-2")
+        assert table.evaluate("table => table.scrollWidth <= table.clientWidth")
+        titles = table.locator("td span[title]").evaluate_all("all => all.map(one => one.title)")
+        parts = [line.partition(":")[0] for title in titles for line in title.splitlines()]
+        assert sorted(parts) == sorted(one.replace("_", " ") for one in Purpose)
+        page.unroute_all(behavior="wait")
 
 
 def test_what_users_wrote_stays_text(browser: Browser, service: Serving) -> None:

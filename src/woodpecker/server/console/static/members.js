@@ -4,14 +4,20 @@ import { html } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Change } from "./change.js";
 import { State, Table, Text, Trouble } from "./parts.js";
-import { bytes, count, milliseconds, time } from "./text.js";
+import { bytes, count, milliseconds, sumOf, time } from "./text.js";
 
 const KINDS = { active: "good", gone: "problem", stopped: "problem" };
 const kindOf = (state) => KINDS[state] ?? "notice";
 
 const name = (each) => html`<${Text} value=${each.name} />`;
 const state = (each) => html`<${State} kind=${kindOf(each.state)}>${each.state}<//>`;
-const held = (purpose) => (each) => bytes(each.memory.held_bytes[purpose] ?? 0);
+
+// The sum of some parts of a member's memory. Its tooltip lists them.
+const held = (...purposes) => (each) => {
+  const sizes = purposes.map((purpose) => each.memory.held_bytes[purpose] ?? 0);
+  const parts = purposes.map((purpose, at) => `${purpose.replace("_", " ")}: ${bytes(sizes[at])}`);
+  return html`<span title=${parts.join("\n")}>${bytes(sumOf(sizes))}</span>`;
+};
 
 export function MembersPage() {
   const seen = usePoll("/members", 2000);
@@ -82,20 +88,15 @@ export function MembersPage() {
           rows=${found.members.filter((each) => each.memory)}
           columns=${[
             ["Member", name],
+            ["Waiting clients", (each) => count(each.memory.waiting), "number"],
+            ["First in line", (each) => each.memory.waiting > 0 && html`<${Text} value=${each.memory.waiters.join(", ")} />`, "wrapped"],
             ["Budget", (each) => bytes(each.memory.budget_bytes), "number"],
             ["Caches", held("caches"), "number"],
-            ["Requests", held("requests"), "number"],
-            ["Slow requests", held("slow_requests"), "number"],
-            ["Responses", held("responses"), "number"],
-            ["Light responses", held("light_responses"), "number"],
-            ["Large responses", held("large_responses"), "number"],
-            ["Archiving", held("archiving"), "number"],
-            ["Tidying", held("tidying"), "number"],
-            ["Transfers", held("transfers"), "number"],
+            ["Requests", held("requests", "slow_requests"), "number"],
+            ["Responses", held("responses", "light_responses", "large_responses"), "number"],
             ["Read-ahead", held("read_ahead"), "number"],
-            ["Producer sessions", held("sessions"), "number"],
-            ["Waiting clients", (each) => count(each.memory.waiting), "number"],
-            ["First in line", (each) => each.memory.waiting > 0 && html`<${Text} value=${each.memory.waiters.join(", ")} />`],
+            ["Background", held("archiving", "tidying", "transfers"), "number"],
+            ["Sessions", held("sessions"), "number"],
           ]}
         />`}
     `}
