@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from woodpecker.core.disk_space import PLANNED_SHARE, limits_fit
 from woodpecker.core.durability import Protection, protection_of
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
+from woodpecker.server.console.disk_notices import disk_notices, slowed_text
 from woodpecker.server.console.health_notices import health_notices
 from woodpecker.server.console.overload_notices import overload_notices, slow_bucket_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
-from woodpecker.streaming.core.cluster.disks import capacity_of, disks_of
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
@@ -25,8 +23,6 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
-SIZES = "woodpecker channel list --sizes"
-MAKE_ROOM = "Lower a retention, delete a channel or enlarge the disk"
 
 
 def needs_of(
@@ -40,12 +36,16 @@ def needs_of(
     found += [
         need for node in state.nodes for need in _of_node_or_worker(node, nodes, with_journal)
     ]
-    found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
+    # A full disk stops, slows and delays its logs, and one finding covers all of that.
+    served = [each for each in state.pchannels if is_served(each)]
+    waiting = {each.pchannel: why_not(each) for each in state.pchannels if not is_served(each)}
+    of_disks, explained = disk_notices(served, waiting, PROBLEM, NOTICE)
+    others = [each for each in state.pchannels if each.pchannel not in explained]
+    found += _of_pchannels([each for each in others if not is_served(each)])
     found += _of_clocks(state.pchannels)
-    found += _of_full_disks(state.pchannels)
-    found += _of_small_disks(state.pchannels)
-    found += _of_archives(state.pchannels)
-    found += _of_slowed(state.pchannels)
+    found += of_disks
+    found += _of_archives(others)
+    found += _of_slowed(others)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     if state.needs_more_logs:
@@ -169,36 +169,6 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
         )
 
 
-def _of_full_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
-    """Report the first log that is served, but has had no room for a write."""
-    for one in pchannels:
-        if is_served(one) and one.status and one.status.reason:
-            reason, disk = one.status.reason, one.status.disk
-            # A segment's own error names a file, and none of the remedies for channels.
-            if disk and re.match(rf"no room (for .* )?in {re.escape(disk.directory)}[/:]", reason):
-                reason = f"no room in {disk.directory}. {MAKE_ROOM}"
-            yield Need(
-                level=PROBLEM,
-                text=f"No message has been written to {one.pchannel} since it refused a write: {reason}.",
-                command=SIZES,
-            )
-            return
-
-
-def _of_small_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
-    """A notice for each disk that is too small for the size limits of its channels."""
-    for disk in disks_of(pchannels):
-        if not limits_fit(disk.limit_bytes, capacity_bytes := capacity_of(disk)):
-            yield Need(
-                level=NOTICE,
-                text=f"The channels' size limits add up to {disk.limit_bytes / 1e9:.2f} GB, but "
-                f"{disk.directory} has only {capacity_bytes / 1e9:.2f} GB, so writes may stop. Lower "
-                f"the limits to {PLANNED_SHARE:.0%} of that, or enlarge the disk. A limit counts for "
-                "each partition.",
-                command=SIZES,
-            )
-
-
 def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     """One notice for the log whose rounds are furthest behind."""
     lags = [
@@ -217,20 +187,14 @@ def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
 
 
 def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
-    """A notice for each log that slows its producers."""
+    """A notice for each log that slows its producers so that archiving can keep up."""
     for one in pchannels:
-        if (status := one.status) and status.slowed_channels:
-            more = status.slowed_count - len(status.slowed_channels)
-            names = ", ".join(map(repr, status.slowed_channels)) + f" and {more} more" * (more > 0)
-            each = " for each channel" * (status.slowed_count > 1)
-            why = f"they write faster than {one.node} can archive. For more speed, add a member or a worker"
-            if status.slowed_by_disk:
-                why = f"its disk is nearly full. {MAKE_ROOM}"
+        if one.status and one.status.slowed_channels:
             yield Need(
                 level=NOTICE,
-                text=f"Producers of {names} are slowed to {status.slowed_bytes_s / 1e6:.2f} MB/s{each} "
-                f"on {one.pchannel}, because {why}.",
-                command=SIZES if status.slowed_by_disk else "woodpecker docs cluster",
+                text=f"{slowed_text([one.status])}, because they write faster than {one.node} can "
+                "archive. For more speed, add a member or a worker.",
+                command="woodpecker docs cluster",
             )
 
 
