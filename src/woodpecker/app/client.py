@@ -22,13 +22,20 @@ from woodpecker.app.store.directory import (
     check_sqlite_place,
     keeps_sqlite,
 )
-from woodpecker.app.store.marker import check_metadata, check_store, lost_marker, store_at
+from woodpecker.app.store.marker import (
+    check_existing_store,
+    check_metadata,
+    check_store,
+    lost_marker,
+    store_at,
+)
 from woodpecker.app.store.pairing import PairingNotes
 from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
 from woodpecker.client.client import Client
 from woodpecker.client.environment import Environment
 from woodpecker.codec.records import StoreMarker
+from woodpecker.core.costs import is_billed
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import file_system_of, is_local
@@ -45,6 +52,7 @@ from woodpecker.rpc import credentials as access_module
 from woodpecker.rpc.credentials import make_access
 from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.runtime.waves import both
 from woodpecker.segments.base import SegmentStore
 from woodpecker.segments.file.store import FileSegments
 from woodpecker.segments.object.store import ObjectSegments
@@ -258,17 +266,7 @@ class _Parts:
 
     async def open(self) -> Environment:
         try:
-            if self._store_id is None:
-                metadata, marker = await self._open_named()
-            else:
-                metadata, marker = await self._open_told(self._store_id)
-            if (
-                self._has_rights
-                and self._settings.scheme != "memory"
-                and not _allows_lost_metadata.get()
-            ):
-                notes = PairingNotes(self.objects(""), metadata, self._runtime)
-                await notes.check(may_write=not self._read_only)
+            metadata, marker = await self._open_checked()
         except BaseException:
             await self.close()
             raise
@@ -287,6 +285,32 @@ class _Parts:
             default_sealing=marker.sealing,
             has_storage_class=lambda storage: bool(self._settings_of(storage).storage_class),
         )
+
+    async def _open_checked(self) -> tuple[MetadataStore, StoreMarker]:
+        """Open the metadata, and check that it is the current metadata of these objects."""
+        if self._store_id is not None:
+            metadata, marker = await self._open_told(self._store_id)
+        elif self._read_only and is_billed(self._settings.url) and not _allows_lost_metadata.get():
+            # Nothing is created or noted, so the checks can share one round trip to the bucket.
+            objects = self.objects("")
+            metadata = self._open_metadata(objects)
+            marker, _ = await both(
+                check_existing_store(objects, metadata), self._check_pairing(metadata)
+            )
+            return metadata, marker
+        else:
+            metadata, marker = await self._open_named()
+        await self._check_pairing(metadata)
+        return metadata, marker
+
+    async def _check_pairing(self, metadata: MetadataStore) -> None:
+        if (
+            self._has_rights
+            and self._settings.scheme != "memory"
+            and not _allows_lost_metadata.get()
+        ):
+            notes = PairingNotes(self.objects(""), metadata, self._runtime)
+            await notes.check(may_write=not self._read_only)
 
     async def _open_named(self) -> tuple[MetadataStore, StoreMarker]:
         """Open the store that the caller named, creating it if allowed."""

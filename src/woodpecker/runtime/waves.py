@@ -7,8 +7,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
+from woodpecker.runtime.tasks import cancel_and_wait
+
 Item = TypeVar("Item")
 Result = TypeVar("Result")
+Other = TypeVar("Other")
 
 
 async def in_waves(
@@ -71,3 +74,12 @@ async def together(work: Callable[[Item], Awaitable[Result]], wave: Sequence[Ite
             raise outcome
         results.append(outcome)
     return results
+
+
+async def both(first: Awaitable[Result], second: Awaitable[Other]) -> tuple[Result, Other]:
+    """Run two operations at once, but fail as if the second had followed the first."""
+    task = asyncio.ensure_future(second)
+    try:
+        return await first, await task
+    finally:
+        await cancel_and_wait(task)

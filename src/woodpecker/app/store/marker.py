@@ -21,6 +21,7 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.metadata.base import MetadataStore
+from woodpecker.runtime.waves import both
 from woodpecker.storage.base import ObjectStore
 
 METADATA_KEY = keys.METADATA_MARKER
@@ -69,6 +70,15 @@ async def check_store(
             await _refuse_other_root(objects, metadata)
             await _put_objects(objects, in_metadata)
     raise Unavailable(f"{objects.url}: the store could not be set up; try again")
+
+
+async def check_existing_store(objects: ObjectStore, metadata: MetadataStore) -> StoreMarker:
+    """Like ``check_store``, but create nothing, and usually take a single round trip."""
+    in_objects, marker = await both(store_at(objects), _in_metadata(metadata))
+    if marker is not None and marker.store_id == in_objects:
+        return marker
+    # Only reads in order can tell a store that is being created from the wrong metadata.
+    return await check_store(objects, metadata, new_id="", may_create=False)
 
 
 async def check_metadata(metadata: MetadataStore, store_id: str) -> StoreMarker:
