@@ -26,7 +26,7 @@ def test_the_commands(shell: Shell) -> None:
         lines = shell.run(COMMANDS).splitlines()
         assert lines[1] == f"2 entries appended to events: seq {first} .. {first + 1}"
         assert lines[2:4] == ["started", "stopped"]
-        assert lines[4].startswith(f"log events is intact: seq 0 .. {first + 2} (exclusive)")
+        assert lines[4].startswith(f"log events is intact: seq 0 .. {first + 1}, ")
 
 
 def test_the_test(woodpecker_kafka) -> None:

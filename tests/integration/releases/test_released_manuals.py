@@ -72,6 +72,9 @@ def test_the_examples_of_an_earlier_manual(release, tmp_path):
     quiet = tree / "tests/docs/test_recovery.py"
     if release not in ("c91a35ef", "b1a14c03"):
         quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
+    # No manual shows this line for people, which now names the last seq as `append` does.
+    readme = tree / "tests/docs/test_readme.py"
+    readme.write_bytes(readme.read_bytes().replace(b"{first + 2} (exclusive)", b"{first + 1}, "))
     options = [f"--tier={tier}" for tier in ("fast", "integration", "deep", "slow")]
     options += ["-v", "--tb=short", f"--basetemp={tmp_path / 'tmp'}", f"--junitxml={report}"]
     with (output := tmp_path / "output.txt").open("wb") as file:

@@ -59,6 +59,13 @@ def counted(count: int, what: str) -> str:
     return f"{count} {what}"
 
 
+def seqs_text(first_seq: int, next_seq: int) -> str:
+    """Name the first and the last entry before ``next_seq``, as all commands do."""
+    if next_seq <= first_seq:
+        return f"empty before seq {next_seq}" if next_seq else "empty"
+    return f"seq {first_seq} .. {next_seq - 1}"
+
+
 def time_text(milliseconds: int) -> str:
     """A moment in UTC; empty for none."""
     if not milliseconds:

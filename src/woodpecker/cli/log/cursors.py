@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
@@ -50,7 +51,7 @@ def show(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
-        log = await client.open_log(name)
+        log = await open_log(client, name)
         _print(session, await _find(client, log, cursor), await log.tail())
 
     session.with_client(work, reads=True)
@@ -79,7 +80,7 @@ def commit(
         from woodpecker.cli.log.positions import check_past, seq_of
         from woodpecker.core.snapshots import CURSOR_PREFIX
 
-        log = await client.open_log(name)
+        log = await open_log(client, name)
         check_past(position, "POSITION", client.environment.runtime.now_us())
         position_seq = await seq_of(client, log, position, "POSITION")
         await _check_free(client, name)
@@ -120,7 +121,7 @@ def delete(
         from woodpecker.core import snapshots
 
         await _check_free(client, name)
-        log, replica = await client.open_log(name), cursor.removeprefix(snapshots.CURSOR_PREFIX)
+        log, replica = await open_log(client, name), cursor.removeprefix(snapshots.CURSOR_PREFIX)
         found = await _find(client, log, cursor)
         if replica != cursor and not force:
             raise InvalidRequest(

@@ -19,6 +19,7 @@ from woodpecker.cli.common.output import (
     print_facts,
     print_json,
     print_table,
+    seqs_text,
     time_text,
     warn,
 )
@@ -224,7 +225,7 @@ def _print_description(found: Description) -> None:
             "log": f"{found.name}  (id {found.log_id})",
             "created": time_text(found.created_at_ms),
             "state": "ended" if found.ended else "open",
-            "entries": f"{found.trim_point} .. {found.tail} (exclusive)",
+            "entries": seqs_text(found.trim_point, found.tail),
             "writer epoch": found.epoch,
             "stored": f"{_size_text(found)} in {counted(found.segment_count, 'segment')}, "
             f"{found.unsealed_count} of them not sealed yet",

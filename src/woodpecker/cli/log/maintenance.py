@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, warn
+from woodpecker.cli.common.opening import open_log
+from woodpecker.cli.common.output import (
+    bytes_text,
+    counted,
+    print_facts,
+    print_json,
+    seqs_text,
+    warn,
+)
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 
@@ -57,7 +65,7 @@ def trim(
             from woodpecker.cli.log.positions import seq_of
             from woodpecker.client.retention import drop_trimmed
 
-            log = await client.open_log(name)
+            log = await open_log(client, name)
             seq = await seq_of(client, log, position, "--before")
             report = await log.trim(seq, dry_run=dry_run, hold=hold)
             if not dry_run:
@@ -120,7 +128,7 @@ def collect(
 
     async def work(client: Client) -> WorkReport:
         if name is not None:
-            await client.open_log(name)
+            await open_log(client, name)
         return await client.run_background(name)
 
     report = session.with_client(work)
@@ -171,8 +179,8 @@ def verify(
             return
         verdict = "has intact entries" if report.damaged_snapshots else "is intact"
         print(
-            f"log {name} {verdict}: seq {report.first_seq} .. {report.next_seq} "
-            f"(exclusive), {counted(report.blocks, 'block')} in "
+            f"log {name} {verdict}: {seqs_text(report.first_seq, report.next_seq)}, "
+            f"{counted(report.blocks, 'block')} in "
             f"{counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
         )
         print(f"digest {report.digest}")

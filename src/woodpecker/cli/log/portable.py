@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from woodpecker.cli.common.output import bytes_text, counted, print_json
+from woodpecker.cli.common.output import bytes_text, counted, print_json, seqs_text
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.logs import Name
 
@@ -110,6 +110,7 @@ def _print(session: Session, report: ExportReport, done: str) -> None:
         print_json(report)
         return
     print(
-        f"{done}: seq {report.first_seq} .. {report.next_seq} (exclusive), {counted(report.entries, 'entry')}, "
+        f"{done}: {seqs_text(report.first_seq, report.next_seq)}, "
+        f"{counted(report.entries, 'entry')}, "
         f"{bytes_text(report.bytes)}, digest {report.digest}"
     )

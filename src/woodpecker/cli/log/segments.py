@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.opening import read_manifest
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -52,7 +53,7 @@ def list_segments(ctx: typer.Context, name: Name) -> None:
         async def facts(manifest: Manifest) -> list[dict[str, Any]]:
             return [_facts(manifest, segment) async for segment in env.segments(manifest)]
 
-        return await on_kept(env, await env.catalog.read(name), facts)
+        return await on_kept(env, await read_manifest(client, name), facts)
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -158,7 +159,7 @@ async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, S
                 return manifest, segment
         return None
 
-    found = await on_kept(env, await env.catalog.read(name), look)
+    found = await on_kept(env, await read_manifest(client, name), look)
     if found is not None:
         return found
     raise NotFound(
