@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from woodpecker.cli.common.exposure import others_can_read
+from woodpecker.host.exposure import others_can_read
 
 
 @pytest.mark.parametrize(

@@ -78,7 +78,7 @@ class Cluster:
         client, dialer = await self.store(), self.network.dialer()
         records = await stream_nodes.records(client)
         seen = status.Cluster(
-            members=[await stream_nodes._facts(record, dialer) for record in records],
+            members=[await stream_nodes.facts_of(record, dialer) for record in records],
             records=records, journals=[], answering=frozenset(), refusals={}, pchannels=[],
         )  # fmt: skip
         state = await self.backend.cluster()

@@ -8,6 +8,7 @@ from woodpecker.app.repair.log_holds import holds_on_logs
 from woodpecker.app.repair.logins import login_holds
 from woodpecker.client.environment import Environment
 from woodpecker.core.recovery_holds import RecoveryHold
+from woodpecker.runtime.waves import together
 
 # An open console calls these twice a minute, so each must be cheap while nothing is on hold.
 FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = (
@@ -18,6 +19,6 @@ FINDERS: tuple[Callable[[Environment], Awaitable[list[RecoveryHold]]], ...] = (
 
 async def find_holds(env: Environment) -> list[RecoveryHold]:
     """Return the holds that are in force, and write nothing. Raises: Unavailable, Corrupt."""
-    holds = [hold for find in FINDERS for hold in await find(env)]
+    holds = [hold for found in await together(lambda find: find(env), FINDERS) for hold in found]
     # Those that keep clients out come first.
     return sorted(holds, key=lambda hold: hold.kind == "retention")

@@ -22,11 +22,11 @@ from woodpecker.cli.cluster.probes import (
     probe_speed,
     probe_syncs,
 )
-from woodpecker.cli.common.exposure import others_can_read
 from woodpecker.cli.common.session import Session
 from woodpecker.client.client import Client
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.host.exposure import others_can_read
 from woodpecker.host.filesystems import is_local
 from woodpecker.host.home import expanded
 from woodpecker.rpc.credentials import SCHEME, nodes_of
@@ -64,7 +64,7 @@ async def examine(session: Session) -> Findings:
         if await run_limited(str(path), lambda: others_can_read(path)):
             text = (
                 "other users of this machine can read its data, including the cluster's "
-                "secret: run chmod 700 on it"
+                "secret: run chmod o-rwx on it"
             )
             found.add("store", ok=None, detail=text)
         scratch = await run_limited(str(path), lambda: probe_directory(path, found))

@@ -10,25 +10,23 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import asdict
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.cluster import journal_nodes, stream_nodes
+from woodpecker.cli.cluster import stream_nodes
 from woodpecker.cli.cluster.audit import is_audited, note
+from woodpecker.cli.cluster.snapshot import Cluster, look, manifests_of, take
 from woodpecker.cli.cluster.upgrade import upgrade
 from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
-from woodpecker.core.durability import kind_written, promise, writable_journals
+from woodpecker.core.durability import kind_written, promise
 from woodpecker.core.ids import Kind
-from woodpecker.core.staleness import StaleMetadata
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.streaming.core.cluster.workers import member_of
 
 if TYPE_CHECKING:
@@ -39,7 +37,7 @@ if TYPE_CHECKING:
     from woodpecker.server.console.findings import Survey
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.cluster.mixture import Part
-    from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
+    from woodpecker.streaming.core.records import PchannelRecord
     from woodpecker.streaming.requests import ClusterState
 
 AT_ONCE = 4  # logs that roll at a time: each is a short pause of its channels
@@ -60,79 +58,11 @@ class Mode(StrEnum):
     PINNED = "pinned"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Cluster:
-    """A snapshot of the cluster's records and of which processes respond."""
-
-    members: Sequence[dict[str, Any]]  # as ``stream_nodes.facts``
-    records: Sequence[NodeRecord]
-    journals: Sequence[JournalRecord]
-    answering: frozenset[str]  # names of journals, also of running ones that refuse this client
-    refusals: Mapping[str, str]  # by the name of a journal
-    pchannels: Sequence[PchannelRecord]
-
-    @property
-    def writable(self) -> frozenset[str]:
-        """The journals that respond and are not drained."""
-        return writable_journals(self.journals, self.answering)
-
-
 def add_to(app: typer.Typer, cluster: typer.Typer) -> None:
     """Register the commands of this file; ``cluster``: the group of that name."""
     app.command("status")(status)
     cluster.command("mode")(mode)
     cluster.command("upgrade")(upgrade)
-
-
-async def look(session: Session, client: Client) -> Cluster:
-    """Read all records, and ask each process whether it is there. Raises: Unavailable."""
-    from woodpecker.app.client import cluster_of
-    from woodpecker.core.membership import NodeState
-    from woodpecker.metadata.node_records import NodeRecords
-
-    env = client.environment
-    store = env.catalog.store
-    records = await stream_nodes.records(client)
-    found = [stored.record for stored in await NodeRecords(store, env.runtime).all()]
-    journals = [record for record in found if record.state is not NodeState.FORGOTTEN]
-    there = cluster_of(client)
-    # first: loading gRPC holds up the loop.
-    members = await stream_nodes.facts(session, client, records)
-    reached = await asyncio.gather(*(journal_nodes.reach(record, there) for record in journals))
-    of_members, now_ms = (
-        {one["node"]: one["refusal"] for one in members},
-        env.runtime.now_us() // 1000,
-    )
-    answering, refusals = set(), {}
-    for record, (answers, refusal) in zip(journals, reached, strict=True):
-        # Whatever refuses this client may be another process, so only a heartbeat proves life.
-        is_beating = record.is_up and now_ms - record.beat_at_ms < record.dead_after_ms
-        if not answers and is_beating and (why := refusal or of_members.get(record.node)):
-            refusals[record.node] = why
-        if answers or record.node in refusals:
-            answering.add(record.node)
-    return Cluster(
-        members=members,
-        records=records,
-        journals=journals,
-        answering=frozenset(answering),
-        refusals=refusals,
-        pchannels=await stream_nodes.pchannels(client),
-    )
-
-
-async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]:
-    """The manifest of each of these logs that exists, by its name."""
-    catalog, gate = client.environment.catalog, asyncio.Semaphore(AT_ONCE)
-
-    async def read(log: str) -> Manifest | None:
-        async with gate:
-            try:
-                return await catalog.read(log)
-            except (NotFound, StaleMetadata):
-                return None
-
-    return {one.name: one for one in await asyncio.gather(*map(read, logs)) if one is not None}
 
 
 # ------------------------------------------------------------------------------------- status
@@ -141,7 +71,7 @@ async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]
 def status(ctx: typer.Context) -> None:
     """Show the members, the durability of messages, and what needs attention."""
     session: Session = ctx.obj
-    found = session.with_client(lambda client: report(session, client), reads=True)
+    found = session.with_client(lambda client: report(session, client, is_hurried=True), reads=True)
     if session.is_json:
         print_json(found)
     else:
@@ -152,23 +82,18 @@ def status(ctx: typer.Context) -> None:
         raise Corrupt(stopped[0])
 
 
-async def report(session: Session, client: Client) -> dict[str, Any]:
-    """Return the JSON of ``status``, which ``doctor`` also draws on. Raises: Unavailable."""
-    from woodpecker.cli.cluster.unmatched_rules import own_prefixes
-    from woodpecker.metadata.last_backup import load_last_backup
-    from woodpecker.server.console.survey import survey
+async def report(session: Session, client: Client, *, is_hurried: bool = False) -> dict[str, Any]:
+    """Return the JSON of ``status``, which ``doctor`` also draws on. Raises: Unavailable.
 
-    cluster = await look(session, client)
-    manifests = await _manifests(client, [record.log for record in cluster.pchannels])
-    state, of_mirrors = await _ask_leader(session, client, cluster)
-    running = {one["node"]: one["address"] for one in cluster.members if one["answers"]}
-    surveyed = await survey(client, session.access, cluster.records, running, own_prefixes(session))
-    parts = _parts(cluster, manifests, state)
-    backup = await load_last_backup(client.environment.catalog.store)
-    backup_ms = None if backup is None else backup.started_ms
+    Args:
+        is_hurried: leave out the optional checks that a slow bucket delays, and say which.
+    """
+    seen = await take(session, client, is_hurried=is_hurried)
     return _facts(
-        client, cluster, parts, state, of_mirrors=of_mirrors, survey=surveyed, backup_ms=backup_ms
-    )
+        client, seen.cluster, _parts(seen.cluster, seen.manifests, seen.state), seen.state,
+        of_mirrors=seen.of_mirrors, survey=seen.survey, backup_ms=seen.backup_ms,
+        left_out=seen.left_out,
+    )  # fmt: skip
 
 
 def _stop_reasons(found: dict[str, Any]) -> list[str]:
@@ -250,28 +175,12 @@ def _refusing(cluster: Cluster) -> list[Need]:
     ]
 
 
-async def _ask_leader(
-    session: Session, client: Client, cluster: Cluster
-) -> tuple[ClusterState | None, list[Need]]:
-    """What the coordinator knows, or None if no member answers, and what the mirrors need."""
-    from woodpecker.cli.cluster.assignments import cluster_state
-    from woodpecker.cli.common.stream_session import access_from_store, work_with_admin
-    from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
+def _unchecked(left_out: Sequence[str]) -> list[Need]:
+    from woodpecker.server.console.answers import Need
+    from woodpecker.server.console.attention import NOTICE
 
-    state, needs = None, []
-
-    async def work(admin: AdminClient) -> None:
-        nonlocal state, needs
-        state, now_ms = await cluster_state(admin), client.environment.runtime.now_us() // 1000
-        topics = await admin.mirrors.topics()
-        needs = mirror_needs(await mirrors_among(admin.mirrors, topics, now_ms), now_ms)
-
-    if addresses := [member["address"] for member in cluster.members if member["answers"]]:
-        with suppress(WoodpeckerError, TimeoutError):
-            access = await access_from_store(client, session.access)
-            async with asyncio.timeout(5):
-                await work_with_admin(addresses, access, work)
-    return state, needs
+    text = f"Some checks took too long and were left out: {'; '.join(left_out)}."
+    return [Need(level=NOTICE, text=text, command="woodpecker doctor")] if left_out else []
 
 
 def _facts(
@@ -283,13 +192,14 @@ def _facts(
     of_mirrors: Sequence[Need],
     survey: Survey,
     backup_ms: int | None = None,
+    left_out: Sequence[str] = (),
 ) -> dict[str, Any]:
     from woodpecker.server.console.findings import Observed, findings_of
 
     seen = Observed(
         now_ms=client.environment.runtime.now_us() // 1000, state=state, journals=cluster.journals,
         answering=cluster.answering, parts=parts, of_mirrors=of_mirrors, survey=survey,
-        gaps=_refusing(cluster), backup_ms=backup_ms,
+        gaps=[*_refusing(cluster), *_unchecked(left_out)], backup_ms=backup_ms,
     )  # fmt: skip
     needs = findings_of(seen, may_see_rules=True)
     journals = {record.node: record for record in cluster.journals}
@@ -403,7 +313,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
     ]  # fmt: skip
     lines += [
         "",
-        *table_lines(("member", "address", "zone", "state", "pchannels", "journal"), rows, None),
+        *table_lines(("member", "address", "zone", "state", "logs", "journal"), rows, None),
     ]
     lines += [f"journal {each['name']} at {each['address']}" for each in found["journals"]]
     return lines + need_lines(found["needs"])
@@ -426,10 +336,13 @@ def need_lines(needs: Sequence[dict[str, str]]) -> list[str]:
 
 def _disk_line(disk: dict[str, Any]) -> str:
     sizes = {name: bytes_text(value) for name, value in disk.items() if name.endswith("_bytes")}
+    retained = bytes_text(disk["retained_bytes"] + disk["copying_bytes"])
+    copying = f", of which {sizes['copying_bytes']} await copying to the archive"
+    deleting = f" Another {sizes['deleting_bytes']} await deletion, as they were removed or copied."
     return (
-        f"In {disk['directory']}, {sizes['retained_bytes']} are retained, {sizes['copying_bytes']} "
-        f"await copying, and {sizes['deleting_bytes']} await deletion. Its disk has "
-        f"{sizes['free_bytes']} of {sizes['total_bytes']} free."
+        f"In {disk['directory']}, {retained} are retained{copying * bool(disk['copying_bytes'])}."
+        f"{deleting * bool(disk['deleting_bytes'])} Its disk has {sizes['free_bytes']} of "
+        f"{sizes['total_bytes']} free."
     )
 
 
@@ -545,7 +458,7 @@ def mode(
 async def _outcome(session: Session, client: Client, wanted: Mode) -> tuple[str, str]:
     """Return the weakest promise of all logs, switched or not, and the line that reports it."""
     cluster = await look(session, client)
-    manifests = await _manifests(client, [record.log for record in cluster.pchannels])
+    manifests = await manifests_of(client, [record.log for record in cluster.pchannels])
     kinds = {kind for part in _parts(cluster, manifests, None) for kind in part.kinds}
     said = _promise(client, cluster, kinds)
     is_file = wanted is Mode.OBJECT and _kind(client, wanted) is Kind.FILE
@@ -613,7 +526,7 @@ async def release_empty_logs(
 
     if not all(one.mode for one in logs):
         return False
-    state, _ = await _ask_leader(session, client, await look(session, client))
+    state = (await take(session, client)).state
     statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
     if not all((status := statuses.get(one.name)) and not status.vchannels for one in logs):
         return False
@@ -670,7 +583,7 @@ async def _roll(session: Session, client: Client, kinds: Mapping[PchannelRecord,
         while True:
             left = [
                 log
-                for log, one in (await _manifests(client, list(by_log))).items()
+                for log, one in (await manifests_of(client, list(by_log))).items()
                 if one.open_segment is not None and one.open_segment.kind is not wanted[log]
             ]
             if not left:

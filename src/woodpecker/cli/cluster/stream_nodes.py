@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import suppress
+from collections.abc import AsyncIterator, Container, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from woodpecker.streaming.core.cluster.workers import following_member
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
     from woodpecker.client.client import Client
+    from woodpecker.rpc.credentials import Access
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
@@ -33,7 +35,7 @@ async def records(client: Client) -> list[NodeRecord]:
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
-    found = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
+    found = await StreamRecords(env.catalog.store, env.runtime).all(NODES, ends_early=True)
     known = {name: each.record for name, each in found.items() if not each.record.is_forgotten}
     return [following_member(record, known) for record in known.values()]
 
@@ -61,43 +63,54 @@ async def pchannels(client: Client) -> list[PchannelRecord]:
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
-    found = await StreamRecords(env.catalog.store, env.runtime).all(PCHANNELS)
+    found = await StreamRecords(env.catalog.store, env.runtime).all(PCHANNELS, ends_early=True)
     return [stored.record for stored in found.values()]
 
 
 async def facts(session: Session, client: Client, found: list[NodeRecord]) -> list[dict[str, Any]]:
     """What is known of each, and whether it answers now."""
+    from woodpecker.cli.common.stream_session import access_from_store
     from woodpecker.streaming.store_proof import of_other_stores
 
-    dialer = await _dialer(session, client) if found else None
-    try:
-        known = await asyncio.gather(*(_facts(record, dialer) for record in found))
+    if not found:
+        return []
+    async with dialing(await access_from_store(client, session.access)) as dialer:
+        known = await asyncio.gather(*(facts_of(record, dialer) for record in found))
         if dialer is None:
             return known
-        # In a copy of a store, those who answer may be the original's members: here they are gone.
         answering = [each["address"] for each in known if each["answers"]]
         others = await of_other_stores(dialer, client.environment.catalog.store, answering)
-        return [
-            await _facts(replace(record, is_up=False), dialer) if record.address in others else each
-            for record, each in zip(found, known, strict=True)
-        ]
+        return await without_strangers(found, known, others)
+
+
+async def without_strangers(
+    found: Sequence[NodeRecord], known: Sequence[dict[str, Any]], others: Container[str]
+) -> list[dict[str, Any]]:
+    """Call those gone that have another store. In a copy, the original's members may answer."""
+    return [
+        await facts_of(replace(record, is_up=False), None) if record.address in others else each
+        for record, each in zip(found, known, strict=True)
+    ]
+
+
+@asynccontextmanager
+async def dialing(access: Access) -> AsyncIterator[GrpcDialer | None]:
+    """Open a dialer, or give None if the extra is not installed, so that nobody can be asked."""
+    from woodpecker.app.dialing import make_dialer
+    from woodpecker.runtime.runtime import SystemRuntime
+
+    dialer = None
+    with suppress(InvalidRequest):
+        dialer = make_dialer(SystemRuntime(), access)
+    try:
+        yield dialer
     finally:
         if dialer is not None:
             await dialer.close()
 
 
-async def _dialer(session: Session, client: Client) -> GrpcDialer | None:
-    """None: the extra is not installed, so nobody can be asked."""
-    from woodpecker.app.streaming import make_dialer
-    from woodpecker.cli.common.stream_session import access_from_store
-    from woodpecker.runtime.runtime import SystemRuntime
-
-    with suppress(InvalidRequest):
-        return make_dialer(SystemRuntime(), await access_from_store(client, session.access))
-    return None
-
-
-async def _facts(record: NodeRecord, dialer: GrpcDialer | None) -> dict[str, Any]:
+async def facts_of(record: NodeRecord, dialer: GrpcDialer | None) -> dict[str, Any]:
+    """Ask one node, without checking that it has this store."""
     status, refusal = None, ""
     if dialer is not None and record.is_up:
         status, refusal = await _status(record, dialer)

@@ -1,27 +1,13 @@
-"""Detects secret files that other users of this machine can read, and warns about them."""
+"""Warns about secret files that other users of this machine can read."""
 
 from __future__ import annotations
 
-import os
 import shlex
-import stat
 import sys
 from pathlib import Path
 from urllib.parse import unquote
 
-
-def others_can_read(path: Path) -> bool:
-    """Whether users who are neither the owner nor in the file's group can read it."""
-    if os.name != "posix":
-        return False
-    try:
-        real = path.resolve()
-        mode = real.stat().st_mode
-        ways = [parent.stat().st_mode for parent in real.parents]
-    except OSError:
-        return False
-    needed = stat.S_IROTH | (stat.S_IXOTH if stat.S_ISDIR(mode) else 0)
-    return mode & needed == needed and all(way & stat.S_IXOTH for way in ways)
+from woodpecker.host.exposure import others_can_read
 
 
 def warn_of_readable_secret(metadata_url: str) -> None:

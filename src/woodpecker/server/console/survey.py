@@ -5,14 +5,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair.holds import find_holds
 from woodpecker.client.client import Client
 from woodpecker.errors import WoodpeckerError
+from woodpecker.host.exposure import others_can_read
 from woodpecker.rpc.credentials import Access
+from woodpecker.runtime.file_pool import run_limited
+from woodpecker.runtime.waves import both
+from woodpecker.server.console.answers import Need
 from woodpecker.server.console.findings import Survey
 from woodpecker.server.console.open_ports import open_ports
+from woodpecker.storage.url import parse_store_url
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import published_prefixes
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.stamps import stamps_of
@@ -33,16 +41,43 @@ async def survey(
         to_probe: the addresses of running members, by their names.
         own_prefixes: those of the caller's issuers, which count if the members publish none.
     """
-    rules, published = await access_of(store).load(), published_prefixes(members)
-    return Survey(
-        members=members,
-        stop_reason=await stop_reason(store),
-        # With users, each probe would appear in the audit trail as a failed login.
-        open_ports=await open_ports(store, access, to_probe) if to_probe and rules.is_open else (),
-        rules=rules,
-        holds=await find_holds(store.environment),
-        token_prefixes=own_prefixes if published is None else published,
+    found = with_members(await survey_store(store), members, own_prefixes)
+    return replace(found, open_ports=await probe_ports(store, access, found.rules, to_probe))
+
+
+async def survey_store(store: Client) -> Survey:
+    """Read the part of a survey that does not depend on the members. Raises: Unavailable."""
+    rules, (reason, holds) = await both(
+        access_of(store).load(), both(stop_reason(store), find_holds(store.environment))
     )
+    directory = await _readable_directory(store.environment.url)
+    return Survey(stop_reason=reason, rules=rules, holds=holds, readable_directory=directory)
+
+
+async def _readable_directory(url: str) -> str:
+    if not url.startswith("file:"):
+        return ""
+    path = Path(parse_store_url(url).path)
+    return str(path) if await run_limited(url, lambda: others_can_read(path)) else ""
+
+
+def with_members(
+    found: Survey, members: Sequence[NodeRecord], own_prefixes: set[str] | None
+) -> Survey:
+    """Add what the members' records say."""
+    published = published_prefixes(members)
+    prefixes = own_prefixes if published is None else published
+    return replace(found, members=members, token_prefixes=prefixes)
+
+
+async def probe_ports(
+    store: Client, access: Access, rules: Rules | None, to_probe: Mapping[str, str]
+) -> Sequence[Need]:
+    """Return the findings about open ports."""
+    # With users, each probe would appear in the audit trail as a failed login.
+    if not (to_probe and rules and rules.is_open):
+        return ()
+    return await open_ports(store, access, to_probe)
 
 
 async def stop_reason(store: Client) -> str:

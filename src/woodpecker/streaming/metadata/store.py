@@ -23,6 +23,8 @@ from woodpecker.streaming.codec.records import Key, Table
 
 PAGE_COUNT = 1000
 
+PAGE_RECORDS = 1000
+
 _log = logging.getLogger("woodpecker.streaming")
 
 R = TypeVar("R")
@@ -173,15 +175,20 @@ class StreamRecords:
             for item in found
         ]
 
-    async def all(self, table: Table[R], prefix: str = "") -> dict[str, Stored[R]]:
+    async def all(
+        self, table: Table[R], prefix: str = "", *, ends_early: bool = False
+    ) -> dict[str, Stored[R]]:
         """Return every record of the table whose name has the prefix, sorted by name.
 
         A record that cannot be read (a newer format, damage) is left out, with a line in the log.
+        With ``ends_early``, a page that is not full ends the listing, which saves a round trip.
         Raises: Unavailable.
         """
         found: dict[str, Stored[R]] = {}
         start_after = ""
-        while page := await self.store.list(table.prefix + prefix, start_after=start_after):
+        while page := await self.store.list(
+            table.prefix + prefix, start_after=start_after, limit=PAGE_RECORDS
+        ):
             for item in page:
                 where = self._where(item.key)
                 try:
@@ -191,6 +198,8 @@ class StreamRecords:
                     continue
                 name = records.name_of(item.key, table)
                 found[name] = Stored(record=record, version=item.version)
+            if ends_early and len(page) < PAGE_RECORDS:
+                break
             start_after = page[-1].key
         return found
 

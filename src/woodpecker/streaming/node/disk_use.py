@@ -212,13 +212,20 @@ class DiskUse:
             if begin < min(unneeded, end)
         )
 
+    def _keeps_all_messages(self) -> bool:
+        """Whether this is a young shared log, of which nothing but its own records is spent."""
+        fold = self._fold
+        if not is_archived(fold) or self.layout.closed or fold.deleted or fold.ceded:
+            return False
+        return all(fold.passed(vcid) <= one.seq + 1 for vcid, one in fold.vchannels.items())
+
     def count(self, unneeded: int) -> None:
         """Update ``status``, given the seq below which nobody needs the log. It reads all policies."""
         if self.space is None:
             self.status = None
             return
         fold, figures, layout = self._fold, self._figures, self.layout
-        spent_bytes = self.spent_bytes(unneeded)
+        spent_bytes = 0 if self._keeps_all_messages() else self.spent_bytes(unneeded)
         needed_bytes = (
             sum(one.size_bytes for one in layout.closed) + layout.open_bytes - spent_bytes
         )
@@ -231,12 +238,8 @@ class DiskUse:
             limit_bytes=sum(limits_of(fold, vcid)[1] or 0 for vcid in fold.policies),
         )
         if is_archived(fold):
-            # The rest of the log belongs to removed channels, or is the log's own overhead.
+            # The log's own overhead stays retained, for as long as the messages between it do.
             copying_bytes = min(needed_bytes, figures.backlog_bytes)
-            status = replace(
-                status,
-                retained_bytes=status.retained_bytes - needed_bytes,
-                copying_bytes=copying_bytes,
-                deleting_bytes=status.deleting_bytes + needed_bytes - copying_bytes,
-            )
+            retained_bytes = status.retained_bytes - copying_bytes
+            status = replace(status, retained_bytes=retained_bytes, copying_bytes=copying_bytes)
         self.status = status

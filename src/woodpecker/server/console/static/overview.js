@@ -136,7 +136,7 @@ function cost({ cost_per_month: dollars, max_cost_per_month: limit }) {
 }
 
 const diskUse = (disk) =>
-  `${bytes(disk.retained_bytes)} retained, ${bytes(disk.copying_bytes)} to copy, ${bytes(disk.deleting_bytes)} to delete, ${bytes(disk.free_bytes)} free`;
+  `${bytes(disk.retained_bytes + disk.copying_bytes)} retained (${bytes(disk.copying_bytes)} of it to archive), ${bytes(disk.deleting_bytes)} no longer needed, ${bytes(disk.free_bytes)} free`;
 
 const About = ({ found }) => html`<section aria-labelledby="about">
   <h2 id="about">${found.has_service ? "Service" : "Store"}</h2>

@@ -1,0 +1,64 @@
+"""Commands agree with each other in their names, ranges and findings."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+import pytest
+from tests.unit.cli.kit import Cli
+
+import woodpecker as wp
+
+
+def served_once(store):
+    with (
+        wp.blocking.connect(str(store)) as client,
+        wp.blocking.streaming.Standalone(client) as service,
+        service.connect() as streaming,
+    ):
+        streaming.create_channel("orders")
+    return Cli(str(store))
+
+
+def test_the_short_name_of_a_service_log_leads_to_its_full_name(tmp_path):
+    cli = served_once(tmp_path / "store")
+    for command in (
+        "log describe p0",
+        "log verify p0",
+        "read p0",
+        "segment list p0",
+        "cursor show p0 c",
+    ):
+        assert "'stream.p0'" in cli.fails(4, *command.split()), command
+    cli.ok("log", "describe", "stream.p0")
+    assert "does not exist" in cli.fails(4, "log", "describe", "p9")
+
+
+def test_all_commands_name_the_first_and_the_last_seq(tmp_path):
+    cli, file = Cli(str(tmp_path / "store")), str(tmp_path / "export")
+    cli.ok("log", "create", "x")
+    assert b"is intact: empty," in cli.ok("log", "verify", "x")
+    for command in (
+        ("append", "x", "-e", "a", "-e", "b"),
+        ("log", "verify", "x"),
+        ("log", "describe", "x"),
+        ("export", "x", file),
+    ):
+        assert b"seq 0 .. 1" in cli.ok(*command), command
+
+
+@pytest.mark.deep
+def test_status_and_doctor_both_name_a_store_that_others_can_read():
+    # pytest's own directories are closed to others.
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        store = Path(directory) / "my store"
+        cli = served_once(store)
+        Path(directory).chmod(0o755)
+        store.chmod(0o755)
+        (need,) = cli.json("status")["needs"]
+        assert need["command"] == f"chmod o-rwx '{store}'"
+        assert cli.json("doctor")["needs"] == [need]
+        assert cli.ok("doctor").count(b"chmod o-rwx") == 1
+        store.chmod(0o700)
+        assert cli.json("status")["needs"] == []
