@@ -53,7 +53,7 @@ class BrokerSettings:
         first_id: The id of the first broker of a store.
         ignores_denials: Whether a DENY would have no effect, because all users are super users.
         is_for_tests: Whether this is the test broker. Like Kafka, it refuses every unknown topic
-            setting, and accepts a PLAIN login without TLS.
+            setting and a replication factor of 0, and accepts a PLAIN login without TLS.
     """
 
     auto_create: bool = True

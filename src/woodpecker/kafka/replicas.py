@@ -28,19 +28,22 @@ def bounded(factor: int) -> int:
     return min(max(factor, 1), MAX_FACTOR)
 
 
-def declared_factor(topic: NewTopic) -> int:
+def declared_factor(topic: NewTopic, *, is_strict: bool) -> int:
     """Return the factor of a new topic. Raises: KafkaRefusal, if the request contradicts itself.
 
     Kafka refuses any numbers beside a list of replicas, but those that agree with it do no harm.
+    It also refuses 0, which Go's clients send for a field that is not set. Unless ``is_strict``,
+    0 counts as -1.
     """
+    unset = (-1,) if is_strict else (-1, 0)
     count, factor, assigned = topic.num_partitions, topic.replication_factor, topic.assignments
     if not assigned:
-        if factor < 1 and factor != -1:
+        if factor < 1 and factor not in unset:
             text = f"the replication factor is {factor}: give 1 or more, or -1 for the default"
             raise KafkaRefusal(Error.INVALID_REPLICATION_FACTOR, text)
         return bounded(factor)
     listed = len(assigned[0].broker_ids)
-    if count not in (-1, len(assigned)) or factor not in (-1, listed):
+    if count not in (*unset, len(assigned)) or factor not in (*unset, listed):
         text = (
             f"{count} partitions with a replication factor of {factor} do not match the list of "
             f"{len(assigned)} with {listed} replicas: give -1 for both, or leave the list out"

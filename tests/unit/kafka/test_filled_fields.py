@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_share_fetch import two_members
 
 from woodpecker.kafka.api.configs import BROKER, GROUP, TOPIC
+from woodpecker.kafka.api.topics import create_topics
 from woodpecker.kafka.topic_settings import SETTINGS
 from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import topics_api as api
@@ -49,7 +52,6 @@ async def test_harmless_settings_show_defaults_that_can_be_set_again(caplog):
     [
         (6, 1, [(0, [1])], Error.INVALID_REQUEST),
         (-1, 3, [(0, [1])], Error.INVALID_REQUEST),
-        (1, 0, [], Error.INVALID_REPLICATION_FACTOR),
         (1, -2, [], Error.INVALID_REPLICATION_FACTOR),
         (-1, -1, [(0, [1]), (2, [1])], Error.INVALID_REPLICA_ASSIGNMENT),
         (-1, -1, [(0, [1]), (0, [1])], Error.INVALID_REPLICA_ASSIGNMENT),
@@ -69,6 +71,25 @@ async def test_a_new_topic_must_not_contradict_itself(count, factor, replicas, e
             request = api.CreateTopicsRequest(topics=[new], validate_only=validate_only)
             assert (await service.connect().ask(request)).topics[0].error_code == error
         assert await service.native.list_channels() == ([] if error else ["t"])
+
+
+@pytest.mark.parametrize(
+    ("count", "replicas", "refusal"),
+    [(1, [], Error.INVALID_REPLICATION_FACTOR), (0, [[1]], Error.INVALID_REQUEST)],
+)
+@pytest.mark.parametrize("is_for_tests", [False, True])
+@on_virtual_time
+async def test_only_the_test_broker_refuses_a_factor_of_0(count, replicas, refusal, is_for_tests):
+    assigned = [api.ReplicaAssignment(partition_index=0, broker_ids=ids) for ids in replicas]
+    new = api.NewTopic(name="t", num_partitions=count, replication_factor=0, assignments=assigned)
+    async with a_service() as service:
+        settings = replace(service.context.settings, is_for_tests=is_for_tests)
+        context = replace(service.context, settings=settings)
+        (made,) = (await create_topics(context, api.CreateTopicsRequest(topics=[new]))).topics
+    if is_for_tests:
+        assert made.error_code == refusal
+    else:
+        assert (made.error_code, made.num_partitions, made.replication_factor) == (0, 1, 1)
 
 
 @pytest.mark.parametrize(

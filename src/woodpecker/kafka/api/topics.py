@@ -316,7 +316,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     topic_settings.check(
         settings, is_strict=context.settings.is_for_tests, level=await context.feature_level()
     )
-    factor = declared_factor(topic)
+    factor = declared_factor(topic, is_strict=context.settings.is_for_tests)
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if dry_run is not None:
