@@ -281,12 +281,16 @@ class CloudObjectStore:
 
     def _upload(self, key: str, attributes: Attributes | None, *, is_retried: bool) -> Upload:
         limit_ms = self._policy.part_limit_ms(key, PART_BYTES) if is_retried else 0
-        if limit_ms not in self._upload_sessions:
+        # A refused upload cannot be repeated here, so it profits from what other writes have found.
+        sessions = (self._session, self._creates, *self._upload_sessions.values())
+        has_checksums = any(one.has_checksums for one in sessions)
+        known = self._upload_sessions.get(limit_ms)
+        if known is None or known.has_checksums != has_checksums:
             settings = replace(
                 self._settings, read_timeout_ms=limit_ms or self._settings.timeout_ms
             )
             self._upload_sessions[limit_ms] = CloudSession(
-                settings, self._runtime, self._env, retries=TRIES
+                settings, self._runtime, self._env, retries=TRIES, has_checksums=has_checksums
             )
         begin_ms = self._runtime.monotonic_ms()
 

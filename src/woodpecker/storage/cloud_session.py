@@ -27,6 +27,7 @@ class CloudSession:
     Attributes:
         is_let_in: whether a request has succeeded. After that, a refusal of the credentials may be
             temporary.
+        has_checksums: whether writes carry a checksum.
     """
 
     def __init__(
@@ -37,15 +38,15 @@ class CloudSession:
         *,
         retries: int,
         creates: bool = False,
+        has_checksums: bool = False,
     ) -> None:
         self._settings = settings
         self._runtime = runtime
         self._env = env
         self._retries = retries
         self._creates = creates
-        self._has_checksums = False
         self.is_let_in = False
-        self._open()
+        self._open(has_checksums=has_checksums)
 
     @property
     def store(self) -> cloud_config.SdkStore:
@@ -58,40 +59,48 @@ class CloudSession:
         return cloud_errors.Login(is_let_in=self.is_let_in, has_keys=self._has_keys)
 
     async def send(self, request: Callable[[cloud_config.SdkStore], Awaitable[T]]) -> T:
-        """Make one request, and once more after a refusal that new credentials may end."""
-        used = self._store
-        try:
-            result = await request(used)
-        except cloud_errors.SDK_ERRORS as error:
-            if not self.renew(used, error):
-                raise
-            result = await request(self._store)
-        self.is_let_in = True
-        return result
+        """Make one request. Repeat it once for new credentials, and once to add a checksum."""
+        repeated: tuple[bool, ...] = ()
+        while True:
+            used = self._store
+            try:
+                result = await request(used)
+            except cloud_errors.SDK_ERRORS as error:
+                is_for_checksum = cloud_errors.wants_checksum(error)
+                if is_for_checksum in repeated or not self.renew(used, error):
+                    raise
+                repeated += (is_for_checksum,)
+            else:
+                self.is_let_in = True
+                return result
 
     def renew(self, used: cloud_config.SdkStore, error: BaseException) -> bool:
         """After ``error``: whether there is now another store than ``used`` to try."""
-        if cloud_errors.wants_checksum(error) and not self._has_checksums:
-            self._has_checksums = True
-            self._open()
-            return True
-        if not cloud_errors.may_need_renewal(error):
+        wants_checksum = cloud_errors.wants_checksum(error)
+        if wants_checksum:
+            is_due = not self.has_checksums
+        elif cloud_errors.may_need_renewal(error):
+            age_ms = self._runtime.monotonic_ms() - self._opened_ms
+            is_due = self._store is used and age_ms > RENEW_PAUSE_MS
+        else:
             return False
-        if self._store is used and self._runtime.monotonic_ms() - self._opened_ms > RENEW_PAUSE_MS:
+        if is_due:
             try:
-                self._open()
+                self._open(has_checksums=self.has_checksums or wants_checksum)
             except InvalidRequest:  # a file is just being written, say
                 return False
+        # Of several requests that are refused together, only the first creates the new store.
         return self._store is not used
 
-    def _open(self) -> None:
+    def _open(self, *, has_checksums: bool) -> None:
         store = cloud_config.open_store(
             self._settings,
             self._env,
             retries=self._retries,
-            checksum=self._has_checksums,
+            checksum=has_checksums,
             creates=self._creates,
         )
         self._has_keys = cloud_config.has_keys(self._settings, self._env)
         self._store = keep_after_fork(store)
+        self.has_checksums = has_checksums
         self._opened_ms = self._runtime.monotonic_ms()

@@ -134,6 +134,6 @@ class Upload:
         except SDK_ERRORS as error:
             if self._session.renew(self._store, error):  # the parts are gone: the caller has them
                 raise Unavailable(
-                    f"{self._path}: refused with old credentials; send it again"
+                    f"{self._path}: refused for old credentials or a missing checksum; send it again"
                 ) from error
             raise self._map_error(error) from error

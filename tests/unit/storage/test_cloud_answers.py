@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 import re
 from datetime import timedelta
@@ -17,8 +18,9 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage import cloud_config
+from woodpecker.storage import cloud_config, cloud_session
 from woodpecker.storage.cloud import CloudObjectStore
+from woodpecker.storage.cloud_stream import PART_BYTES
 from woodpecker.storage.url import parse_store_url
 
 
@@ -124,12 +126,51 @@ def test_the_sdk_has_time_to_repeat_a_part_that_timed_out(timeout_ms) -> None:
     assert config["retry_timeout"] > 3 * timedelta(milliseconds=timeout_ms)
 
 
-async def test_a_bucket_that_wants_checksums_gets_them_from_then_on() -> None:
-    def locked(request):
-        if "x-amz-checksum-sha256" not in request.headers:
-            return refusal(400, "InvalidRequest", CHECKSUM_WANTED)
-        return Answer(headers={"etag": '"1"'})
+def locked(request):
+    if request.method == "PUT" and "x-amz-checksum-sha256" not in request.headers:
+        return refusal(400, "InvalidRequest", CHECKSUM_WANTED)
+    body = b"<Result><UploadId>1</UploadId><ETag>1</ETag></Result>"
+    return Answer(headers={"etag": '"1"'}, body=body if request.method == "POST" else b"")
 
+
+async def test_all_writes_that_were_refused_together_are_repeated_with_a_checksum() -> None:
+    with serving(locked) as service:
+        store = open_store("s3", service.endpoint)
+        written = await asyncio.gather(*(store.create(f"k{one}", b"1") for one in range(4)))
+        assert written == ["1"] * 4
+        await store.close()
+
+
+async def test_a_write_gets_new_credentials_and_then_a_checksum(monkeypatch) -> None:
+    monkeypatch.setattr(cloud_session, "RENEW_PAUSE_MS", -1.0)
+    first = [refusal(403, "ExpiredToken")]
+    with serving(lambda request: first.pop() if first else locked(request)) as service:
+        store = open_store("s3", service.endpoint)
+        assert await store.create("a", b"1") == "1"
+        await store.close()
+
+
+async def test_an_upload_has_checksums_once_another_write_has_needed_one() -> None:
+    async def parts():
+        yield bytes(PART_BYTES + 1)
+
+    with serving(locked) as service:
+        store = open_store("s3", service.endpoint)
+        await store.create("a", b"1")
+        assert await store.write_stream("b", parts()) == PART_BYTES + 1
+        await store.close()
+
+
+async def test_a_write_that_is_refused_despite_its_checksum_fails() -> None:
+    with serving(lambda _: refusal(400, "InvalidRequest", CHECKSUM_WANTED)) as service:
+        store = open_store("s3", service.endpoint)
+        with pytest.raises(InvalidRequest, match="Content-MD5"):
+            await store.create("a", b"1")
+        assert len(service.requests) == 2
+        await store.close()
+
+
+async def test_a_bucket_that_wants_checksums_gets_them_from_then_on() -> None:
     with serving(locked) as service:
         store = open_store("s3", service.endpoint)
         assert await store.create("a", b"1") == "1"
