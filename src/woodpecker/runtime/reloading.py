@@ -96,7 +96,7 @@ def _copy(file: str) -> str:
     The descriptor stays open, because the loader would mistake a later file with the same path for
     this one.
     """
-    copy = _memory_file()
+    copy = memory_file()
     with Path(file).open("rb") as source:
         size, at = os.fstat(source.fileno()).st_size, 0
         while at < size:
@@ -104,14 +104,15 @@ def _copy(file: str) -> str:
     return f"/proc/self/fd/{copy}"
 
 
-def _memory_file() -> int:
-    """Create a file in memory and return its descriptor.
+def memory_file() -> int:
+    """Create a file in memory and return its descriptor. Raises: OSError, unless this is Linux.
 
     This asks the C library, because the Pythons of conda-forge have no ``os.memfd_create``.
     """
-    import ctypes  # noqa: PLC0415  only forked children pay for the import
+    import ctypes  # noqa: PLC0415  few processes need it
 
-    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    is_linux = sys.platform == "linux"
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None) if is_linux else None
     if create is None:
         raise OSError("the C library of this system has no memfd_create")
     descriptor: int = create(b"woodpecker", _MFD_CLOEXEC)

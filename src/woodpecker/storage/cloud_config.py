@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
@@ -20,6 +21,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, read_pem
 from woodpecker.runtime.retry import LIMIT_MS
+from woodpecker.storage import cloud_container
 from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
 from woodpecker.storage.cloud_policy import FIRST_THROTTLED_PAUSE_MS
 from woodpecker.storage.cloud_profile import AwsProfile, read_location, read_profile
@@ -32,6 +34,7 @@ SdkStore = S3Store | GCSStore | AzureStore
 
 COMPLETION_MS = 30 * 60_000
 _WEB = ("http://", "https://")
+_URL_CHARACTERS = re.compile(r"[\w.~:/?#\[\]@!$&'()*+,;=%-]+", re.ASCII)
 _S3_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _GCS_KEYS = ("GOOGLE_SERVICE_ACCOUNT_KEY", "GOOGLE_BEARER_TOKEN")
 _GCS_ACCOUNTS = (*_GCS_KEYS, "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH")
@@ -191,7 +194,7 @@ def _s3(
                 f"{settings.url}: directory buckets take no kms_key_id: set the key as the bucket's default"
             )
         config |= {"server_side_encryption": "aws:kms", "sse_kms_key_id": settings.kms_key_id}
-    credentials = _s3_credentials(settings, profile)
+    credentials = _s3_credentials(settings, profile) or _container_role(settings, env)
     client_options = _client_options(settings, env, endpoint)
     if headers:
         client_options["default_headers"] = dict(headers)
@@ -261,6 +264,35 @@ def _s3_credentials(settings: StoreSettings, profile: AwsProfile) -> dict[str, A
     }
     token = settings.session_token or profile.session_token
     return credentials | ({"session_token": token} if token else {})
+
+
+def _container_role(settings: StoreSettings, env: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings of a container's role, if the SDK would not find it by itself."""
+    address = cloud_container.overlooked_address(env)
+    if not address:
+        return {}
+    name = cloud_container.ADDRESS
+    if not _is_url(address):
+        raise InvalidRequest(f"{name} is not a URL: write https://host/path, or unset it")
+    is_near = is_loopback(address) or urlsplit(address).hostname in cloud_container.AGENTS
+    if address.startswith("http://") and not (is_near or _allows_http(settings, env)):
+        raise InvalidRequest(
+            f"{name} would send keys over the network unencrypted: use https, or set allow_http=true"
+        )
+    return cloud_container.container_config(address, env)
+
+
+def _is_url(text: str) -> bool:
+    try:
+        parts = urlsplit(text)
+        has_address = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+    return has_address and text.startswith(_WEB) and _URL_CHARACTERS.fullmatch(text) is not None
+
+
+def _allows_http(settings: StoreSettings, env: Mapping[str, str]) -> bool:
+    return settings.allow_http or env.get("AWS_ALLOW_HTTP", "").lower() in ("true", "1")
 
 
 def _s3_provider(credentials: Mapping[str, Any]) -> Any:  # noqa: ANN401  typed for stubs only
@@ -356,9 +388,8 @@ def _client_options(settings: StoreSettings, env: Mapping[str, str], endpoint: s
         raise InvalidRequest(
             f"{settings.url}: the endpoint {endpoint!r} is not a URL: write https://host or http://host:port"
         )
-    allowed = settings.allow_http or env.get("AWS_ALLOW_HTTP", "").lower() in ("true", "1")
     plain = endpoint.startswith("http://")
-    if plain and not (allowed or is_loopback(endpoint)):
+    if plain and not (_allows_http(settings, env) or is_loopback(endpoint)):
         raise InvalidRequest(
             f"{settings.url}: {endpoint} is not encrypted; use https, or set allow_http=true"
         )

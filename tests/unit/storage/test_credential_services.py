@@ -11,6 +11,7 @@ import os
 import ssl
 import threading
 from contextlib import aclosing, contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -18,7 +19,7 @@ from tests.unit.storage.answers_kit import Answer, refusal, serving
 
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, OutcomeUnknown, Unavailable
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage import cloud_errors, cloud_policy
+from woodpecker.storage import cloud_config, cloud_container, cloud_errors, cloud_policy
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.url import parse_store_url
 from woodpecker.testing.servers.certificates import make_certificates
@@ -190,6 +191,94 @@ def test_a_google_file_of_an_unsupported_type_is_refused_with_advice(cloud, tmp_
     monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(tmp_path / "google.json"))
     with pytest.raises(InvalidRequest, match=r"external_account.*key file"), cloud("gs"):
         pass
+
+
+@pytest.fixture
+def container(cloud, monkeypatch):
+    """Serve a container's keys. ``cloud`` is needed first, because it clears the environment."""
+    keys = Answer(body=json.dumps(KEYS | {"AccessKeyId": "container"}).encode())
+    with serving(lambda _: keys) as service:
+        monkeypatch.setenv(cloud_container.ADDRESS, f"{service.endpoint}/keys")
+        yield service
+
+
+@pytest.mark.parametrize("token", ["Basic secret", ""])
+async def test_a_containers_role_needs_no_token_file(cloud, container, monkeypatch, token):
+    monkeypatch.setenv(cloud_container.TOKEN, token)
+    with cloud("s3") as one:
+        async with closing(one.store):
+            await one.store.get("k")
+            await one.store.get("k")
+            assert [ask.headers["authorization"] for ask in container.requests] == [token] * 2
+            container.answer = lambda _: Answer(status=404)
+            with pytest.raises(Unavailable, match="gives no credentials now"):
+                await one.store.get("k")
+    assert not one.issuer.requests
+    assert all("=container/" in ask.headers["authorization"] for ask in one.service.requests)
+
+
+async def test_a_token_file_overrides_the_variable(cloud, container, monkeypatch, tmp_path):
+    (tmp_path / "file").write_text("of the file")
+    monkeypatch.setenv(f"{cloud_container.TOKEN}_FILE", str(tmp_path / "file"))
+    monkeypatch.setenv(cloud_container.TOKEN, "of the variable")
+    with cloud("s3") as one:
+        async with closing(one.store):
+            await one.store.get("k")
+    assert container.requests[0].headers["authorization"] == "of the file"
+
+
+@pytest.mark.parametrize(
+    ("kind", "options"),
+    [("web identity", {}), ("s3", {"access_key_id": "a", "secret_access_key": "b"})],
+)
+async def test_other_credentials_override_a_containers_role(cloud, container, kind, options):
+    with cloud(kind, **options) as one:
+        async with closing(one.store):
+            await one.store.get("k")
+    assert not container.requests
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        (cloud_container.ADDRESS, "127.0.0.1:9/keys"),
+        (cloud_container.ADDRESS, "http://127.0.0.1:port/keys"),
+        (cloud_container.ADDRESS, "http://127.0.0.1:9/two words"),
+        (cloud_container.TOKEN, "two\nlines"),
+        (cloud_container.TOKEN, "sécret"),
+    ],
+)
+def test_an_unusable_variable_of_a_container_is_named(cloud, container, monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    with pytest.raises(InvalidRequest, match=name) as raised, cloud("s3"):
+        pass
+    assert value not in str(raised.value)
+
+
+def test_a_containers_keys_cross_no_network_unencrypted(cloud, container, monkeypatch):
+    # The mock counts as another host.
+    monkeypatch.setattr(
+        cloud_config, "is_loopback", lambda url: container.endpoint + "/" not in url
+    )
+    with pytest.raises(InvalidRequest, match=r"FULL_URI.*unencrypted"), cloud("s3"):
+        pass
+    with cloud("s3", allow_http=True):
+        pass
+
+
+def test_without_files_in_memory_the_token_is_in_a_private_file(monkeypatch, tmp_path):
+    def refuse():
+        raise OSError
+
+    at_exit = []
+    monkeypatch.setattr(cloud_container, "memory_file", refuse)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setattr("atexit.register", lambda *call: at_exit.append(call))
+    file = Path(cloud_container._file_with.__wrapped__("secret", os.getpid()))
+    assert (file.read_text(), file.stat().st_mode & 0o077) == ("secret", 0)
+    ((remove, *arguments),) = at_exit
+    remove(*arguments)
+    assert not file.exists()
 
 
 @contextmanager
