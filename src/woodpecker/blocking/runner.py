@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextvars
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.portal import Portal
+from woodpecker.runtime.thread_starts import is_refusal, no_thread
 from woodpecker.streaming.client.queues.job_results import Job, abandon, call_job
 from woodpecker.streaming.client.queues.runner import THREAD_NAME, Runner
 
@@ -27,15 +28,21 @@ def run_in_threads(
         return
     with ThreadPoolExecutor(concurrency, THREAD_NAME) as threads:
         try:
-            loops = [
-                threads.submit(contextvars.copy_context().run, _work, portal, runner, function)
-                for _ in range(concurrency)
-            ]
+            loops = [_begin(threads, portal, runner, function) for _ in range(concurrency)]
             for loop in as_completed(loops):
                 loop.result()
         finally:
             # After an error or Ctrl-C, the other threads would otherwise never end.
             stop()
+
+
+def _begin(threads: Executor, portal: Portal, runner: Runner, function: Job) -> Future[None]:
+    try:
+        return threads.submit(contextvars.copy_context().run, _work, portal, runner, function)
+    except RuntimeError as error:
+        if is_refusal(error):
+            raise no_thread("run()") from error
+        raise
 
 
 def _work(portal: Portal, runner: Runner, function: Job) -> None:

@@ -23,6 +23,7 @@ from woodpecker.core.file_rules import Pace
 from woodpecker.host.direct_file import DataFile
 from woodpecker.logstore.disk import UNIT_BYTES
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.thread_starts import in_thread, try_to_start
 from woodpecker.runtime.threads import Threads, post
 
 MAX_PARTS = 512  # of one system call; Linux takes 1024
@@ -89,17 +90,12 @@ class Writer:
         return self._error is not None
 
     def put(self, write: Write) -> asyncio.Future[None]:
-        if self._may_block(write):
+        # Without a thread, no earlier write is under way, so the order is kept.
+        if self._may_block(write) or not self._has_thread():
             self._run(write)
             self._settle(write, self._error)
             return write.future
         self._at_thread += 1
-        if self._thread is None:
-            # a daemon: a disk that hangs must not keep the process from ending
-            self._thread = threading.Thread(
-                target=self._serve, name="woodpecker-journal", daemon=True
-            )
-            self._thread.start()
         self._queue.put(write)
         return write.future
 
@@ -107,8 +103,17 @@ class Writer:
         """Return when what was put before is done."""
         if self._thread is not None:
             self._queue.put(None)
-            await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
+            await in_thread(self._thread.join)
             self._thread = None
+
+    def _has_thread(self) -> bool:
+        """Start the thread if necessary, and return False if the system refuses it."""
+        if self._thread is None:
+            # a daemon: a disk that hangs must not keep the process from ending
+            thread = threading.Thread(target=self._serve, name="woodpecker-journal", daemon=True)
+            if try_to_start(thread):
+                self._thread = thread
+        return self._thread is not None
 
     def _serve(self) -> None:
         while True:

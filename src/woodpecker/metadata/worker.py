@@ -11,6 +11,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.thread_starts import no_thread, try_to_start
 
 AT_ONCE = 256  # calls taken from the queue
 
@@ -79,13 +80,18 @@ class DatabaseThread:
         self._thread: threading.Thread | None = None
 
     async def run(self, call: Callable[[], T], *, joins: bool = False, writes: bool = False) -> T:
-        """Run ``call`` in the thread and return its result or raise its error; see ``Job``."""
+        """Run ``call`` in the thread and return its result or raise its error; see ``Job``.
+
+        Raises: Unavailable: the thread cannot be started, so the call is not made.
+        """
+        if self._thread is None:
+            thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+            if not try_to_start(thread):
+                raise no_thread(self._name)
+            self._thread = thread
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
         self._jobs.put(Job(call=call, loop=loop, future=future, joins=joins, writes=writes))
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
-            self._thread.start()
         return await future
 
     def stop(self) -> None:

@@ -19,6 +19,7 @@ from woodpecker.rpc.tcp_link import TcpLink
 from woodpecker.rpc.tcp_server import CLOSE_TIMEOUT_S, TcpServer
 from woodpecker.rpc.tls import Certificates, client_context, server_context, why_refused
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.thread_starts import patiently
 
 
 async def serve(
@@ -113,13 +114,15 @@ class TcpTransport:
         loop = asyncio.get_running_loop()
         tls = self._tls.context
         try:
-            await loop.create_connection(
-                lambda: link.stream,
-                host,
-                port,
-                ssl=tls,
-                ssl_handshake_timeout=timeout_ms / 1000 if tls else None,
-                ssl_shutdown_timeout=CLOSE_TIMEOUT_S if tls else None,
+            await patiently(
+                lambda: loop.create_connection(
+                    lambda: link.stream,
+                    host,
+                    port,
+                    ssl=tls,
+                    ssl_handshake_timeout=timeout_ms / 1000 if tls else None,
+                    ssl_shutdown_timeout=CLOSE_TIMEOUT_S if tls else None,
+                )
             )
         except ssl.SSLError as error:
             raise InvalidRequest(f"node at {host}:{port}: TLS failed: {error}") from error

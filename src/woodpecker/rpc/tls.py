@@ -16,6 +16,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, openssl_file
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.thread_starts import in_thread
 
 LOOK_S = 3.0
 NEEDS_CERTIFICATE = (
@@ -183,7 +184,7 @@ async def why_refused(host: str, port: int, access: Access) -> str:
     reader = writer = None
     # A dead member is redialled every second or so, and reading certificates would stall the event loop.
     files = access.tls_ca, access.tls_cert, access.tls_key
-    context = await asyncio.to_thread(_probing_context, files, state_of(access))
+    context = await in_thread(_probing_context, files, state_of(access))
     try:
         async with asyncio.timeout(LOOK_S):
             reader, writer = await asyncio.open_connection(

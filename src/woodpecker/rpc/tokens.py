@@ -19,6 +19,7 @@ from woodpecker.host.sockets import is_loopback
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.thread_starts import in_thread
 
 FILE_MAX_BYTES = 1 << 20
 UNKNOWN_LIFETIME_S = 60.0
@@ -68,7 +69,7 @@ class TokenLogin:
             if self._token is None or not self._lasts(RENEW_AFTER, runtime):
                 asked_ms, now_s = runtime.monotonic_ms(), runtime.now_us() / 1e6
                 try:
-                    self._token = await asyncio.to_thread(self.issuer.issue, host, now_s)
+                    self._token = await in_thread(self.issuer.issue, host, now_s)
                     self._asked_ms, self.trouble = asked_ms, None
                 except Unavailable as error:
                     # The rest of its lifetime bridges a short outage of the issuer.

@@ -19,6 +19,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, BinaryIO, TypeVar
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
+from woodpecker.runtime.thread_starts import no_thread, try_to_start
 
 THREADS_MAX = 8
 TICK_S = 1.0
@@ -117,7 +118,7 @@ class ThreadPool:
             is_cleanup: run it whenever a thread becomes free, even after Unavailable.
         Raises:
             OutcomeUnknown: it ran out of time, and its current step may still take effect.
-            Unavailable: all threads hang, so it was not started.
+            Unavailable: all threads hang, or there is none, so it was not started.
             Closed: after ``close``; and whatever ``work`` raises.
         """
         if self._closed:
@@ -150,8 +151,10 @@ class ThreadPool:
         if not self._workers and _count_abandoned(self._name) >= THREADS_MAX:
             raise Unavailable(self._silence())
         worker: _Worker = _Worker(target=lambda: self._work(worker), name=self._name, daemon=True)
-        worker.start()
-        self._workers.append(worker)
+        if try_to_start(worker):
+            self._workers.append(worker)
+        elif not self._workers:
+            raise no_thread(self._name)
 
     def _work(self, worker: _Worker) -> None:
         while (job := self._queue.get()) is not None:

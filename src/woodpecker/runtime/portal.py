@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.forks import refuse_after_fork
 from woodpecker.runtime.greenlets import check_loop_can_start
+from woodpecker.runtime.thread_starts import PatientExecutor, no_thread, try_to_start
 
 LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
 
@@ -30,7 +31,10 @@ class Portal:
         self._thread = threading.Thread(
             target=_run_loop, args=(self._loop, self.readers), name="woodpecker-loop", daemon=True
         )
-        self._thread.start()
+        self._loop.set_default_executor(PatientExecutor(thread_name_prefix="asyncio"))
+        if not try_to_start(self._thread):
+            self._loop.close()
+            raise no_thread("a blocking client")
         self._leaving: list[Callable[[], Coroutine[Any, Any, object]]] = []
         self._close = weakref.finalize(self, _stop_loop, self._loop, self._thread, self._leaving)
         self._is_inherited = False
@@ -121,7 +125,9 @@ def _run_loop(
             with suppress(WoodpeckerError):
                 loop.run_until_complete(close())
         loop.run_until_complete(loop.shutdown_asyncgens())
-        loop.run_until_complete(loop.shutdown_default_executor())
+        # Waiting for the executor takes a thread, which the system may refuse.
+        with suppress(RuntimeError):
+            loop.run_until_complete(loop.shutdown_default_executor())
         loop.close()
 
 

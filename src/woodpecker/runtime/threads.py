@@ -14,6 +14,8 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
+from woodpecker.runtime.thread_starts import RETRY_S, is_refusal, warn_of_wait
+
 T = TypeVar("T")
 Work = Callable[[], None]
 
@@ -31,7 +33,10 @@ def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args
 
 
 class Threads:
-    """At most ``limit`` daemon threads: a disk that hangs must not keep the process from ending."""
+    """At most ``limit`` daemon threads: a disk that hangs must not keep the process from ending.
+
+    If the system refuses a thread, the work stays queued, and the event loop tries again.
+    """
 
     def __init__(self, name: str, limit: int) -> None:
         self._name = name
@@ -40,6 +45,7 @@ class Threads:
         self._lock = threading.Lock()
         self._count = 0
         self._free = 0  # idle threads that no queued job has claimed yet
+        self._retries_on: asyncio.AbstractEventLoop | None = None
 
     def put(self, work: Work) -> None:
         """Do ``work`` (which must not raise) as soon as a thread is free. From any thread."""
@@ -69,30 +75,57 @@ class Threads:
     def _serve(self) -> None:
         while True:
             work = self._next()
-            if work is None:
+            if work is not None:
+                work()
+            elif self._leave():
                 return
-            work()
             del work  # it may hold a buffer, and the next job may not come soon
 
     def _next(self) -> Work | None:
         try:
-            work = self._queue.get_nowait()
+            return self._queue.get_nowait()
         except Empty:
-            work = self._wait()
-        if work is None:
-            self._leave()
-        return work
+            return self._wait()
 
-    def _leave(self) -> None:
-        """End this thread. If it is the last one and work has just arrived, start a replacement."""
+    def _leave(self) -> bool:
+        """Return whether this thread may end. The last one stays if work has just arrived."""
         with self._lock:
-            if self._queue.empty() or self._count > 1:
-                self._count -= 1
-                return
-        self._start_thread()
+            may_end = self._queue.empty() or self._count > 1
+            self._count -= may_end
+        return may_end
 
     def _start_thread(self) -> None:
-        threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+        """Start a thread that has been counted already."""
+        try:
+            threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+        except RuntimeError as error:
+            with self._lock:
+                self._count -= 1
+            if not is_refusal(error):
+                raise
+            self._retry_later()
+
+    def _retry_later(self) -> None:
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            # Only the pool's own threads put work from outside a loop, and they will get to it.
+            return
+        if self._retries_on is not loop:
+            self._retries_on = loop
+            warn_of_wait(self._name)
+            loop.call_later(RETRY_S, self._retry, loop)
+
+    def _retry(self, loop: asyncio.AbstractEventLoop) -> None:
+        with self._lock:
+            is_needed = not self._queue.empty() and self._count < self._limit
+            self._count += is_needed
+        if is_needed:
+            self._start_thread()
+            # More work may be waiting, also if this thread has started.
+            loop.call_later(RETRY_S, self._retry, loop)
+        else:
+            self._retries_on = None
 
     def _wait(self) -> Work | None:
         with self._lock:

@@ -9,6 +9,7 @@ from typing import TypeAlias
 import msgspec
 
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.runtime.thread_starts import in_thread
 from woodpecker.schemas.avro import AvroSchema, to_json, to_text
 from woodpecker.schemas.registry import RegistryClient, SchemaRegistry
 
@@ -157,7 +158,7 @@ class _Subject:
             return
         async with self._fetching:
             if schema_id not in self.schemas and schema_id not in self.failures:
-                await asyncio.to_thread(self._fetch, schema_id)
+                await in_thread(self._fetch, schema_id)
 
     def _fetch(self, schema_id: int) -> None:
         """Store the result from the thread, so that it is kept even if the caller stops waiting."""

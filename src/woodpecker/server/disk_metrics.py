@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 from woodpecker.app.store.urls import as_url
 from woodpecker.errors import InvalidRequest
 from woodpecker.observability.prometheus import PREFIX
+from woodpecker.runtime.thread_starts import try_to_start
 from woodpecker.storage.url import parse_store_url
 
 USED, FREE = "disk_used_bytes", "disk_free_bytes"
@@ -62,6 +63,6 @@ class DiskCollector(Collector):
             latest = self._latest.get(place)
             if latest is None or not latest.is_alive():
                 latest = self._latest[place] = _Measurement(place)
-                latest.start()
-                latest.join(WAIT_S)
+                if try_to_start(latest):
+                    latest.join(WAIT_S)
             return latest.used_and_free

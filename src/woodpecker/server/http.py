@@ -26,6 +26,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.host.sockets import keep_alive
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.server.http_tls import HttpTls
 
 CONNECTIONS = 16
@@ -114,7 +115,9 @@ class HttpServer:
         self._thread = threading.Thread(
             target=self._server.serve_forever, args=(0.1,), name="woodpecker-http", daemon=True
         )
-        self._thread.start()
+        if not try_to_start(self._thread):
+            self._server.server_close()
+            raise no_thread("HTTP")
 
     @property
     def address(self) -> str:

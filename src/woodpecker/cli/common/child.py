@@ -15,6 +15,7 @@ import msgspec
 
 from woodpecker.cli.common.serving import KILLED, run_server
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.server.child import STOP, Word
 from woodpecker.server.process import Process
 
@@ -53,7 +54,9 @@ def serve_as_child(make: Callable[[bytes], Process[Any]], *, dies_with_parent: b
             with suppress(RuntimeError):  # The server has failed, and its loop is closed.
                 loop.call_soon_threadsafe(stop.set)
 
-        threading.Thread(target=wait, name="wait for the end of the pipe", daemon=True).start()
+        thread = threading.Thread(target=wait, name="wait for the end of the pipe", daemon=True)
+        if not try_to_start(thread):
+            raise no_thread("a member's child process")
         yield stop
 
     try:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.system import O_BINARY
+from woodpecker.runtime.thread_starts import no_thread, try_to_start
 
 AHEAD = 3
 
@@ -40,7 +41,11 @@ class Feed:
         self._pieces: asyncio.Queue[bytes | OSError] = asyncio.Queue()
         self._room = threading.Semaphore(AHEAD)
         self._is_closed = False
-        threading.Thread(target=self._work, name="woodpecker-feed", daemon=True).start()
+        if not try_to_start(
+            threading.Thread(target=self._work, name="woodpecker-feed", daemon=True)
+        ):
+            os.close(self._fd)
+            raise no_thread(self._name)
 
     async def read(self) -> bytes:
         """The next piece; empty at the end. Raises: InvalidRequest: reading failed."""

@@ -9,7 +9,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
 from woodpecker.cli.common.exits import INTERNAL
@@ -21,6 +21,7 @@ from woodpecker.host.memory import available_bytes
 from woodpecker.host.system import handling_stop_signals
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.thread_starts import PatientExecutor, try_to_start
 from woodpecker.server.pauses import collect_garbage
 
 KILLED = 143
@@ -61,8 +62,14 @@ def run_server(
     raise_open_files_limit()
     keep_freed_memory(available_bytes(), os.environ)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    runner = asyncio.Runner(loop_factory=_loop_factory())
+    try:
+        runner.get_loop().set_default_executor(PatientExecutor(thread_name_prefix="asyncio"))
         runner.run(_serve(make, say_ready, until or stop_signals))
+    finally:
+        # Waiting for the executor takes a thread, which the system may refuse.
+        with suppress(RuntimeError):
+            runner.close()
 
 
 async def _serve(
@@ -102,7 +109,8 @@ def _end_for_sure() -> None:
     """However a disk or a store hangs: the process ends."""
     timer = threading.Timer(END_LIMIT_S, os._exit, (INTERNAL,))
     timer.daemon = True
-    timer.start()
+    if not try_to_start(timer):
+        asyncio.get_running_loop().call_later(END_LIMIT_S, os._exit, INTERNAL)
 
 
 class LogLines(logging.Formatter):

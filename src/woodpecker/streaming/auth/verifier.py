@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.thread_starts import in_thread
 from woodpecker.streaming.auth.issuer import IssuerSettings, fetch_keys
 from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, invalid
 from woodpecker.streaming.core.access.unmatched import token_prefixes
@@ -139,4 +140,4 @@ class TokenVerifier:
 
 
 async def _fetch(issuer: IssuerSettings) -> list[dict[str, Any]]:
-    return await asyncio.to_thread(fetch_keys, issuer)
+    return await in_thread(fetch_keys, issuer)

@@ -12,6 +12,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, lasting_context, server_context
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.thread_starts import in_thread, patiently
 from woodpecker.streaming.transport.direct import FLOOD_BYTES, Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
@@ -101,10 +102,11 @@ async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> 
     direct, found = Direct(FLOOD_BYTES), None
     try:
         _, direct_port, ticket, answer = offer.split()
-        context = await asyncio.to_thread(client_context, access) if access.has_tls else None
+        context = await in_thread(client_context, access) if access.has_tls else None
         async with asyncio.timeout(timeout_ms / 1000):
-            await asyncio.get_running_loop().create_connection(
-                lambda: direct, host.strip("[]"), int(direct_port), ssl=context
+            connect = asyncio.get_running_loop().create_connection
+            await patiently(
+                lambda: connect(lambda: direct, host.strip("[]"), int(direct_port), ssl=context)
             )
             await direct.write(ticket.encode())
             if bytes(await direct.read(TICKET_BYTES)) == answer.encode():

@@ -16,7 +16,6 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from multiprocessing import util
@@ -25,6 +24,7 @@ from typing import NamedTuple, TypeVar
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.process_tree import ProcessTree, become_root
+from woodpecker.runtime.thread_starts import PatientExecutor
 from woodpecker.streaming.client.queues.job_results import (
     Failure,
     Job,
@@ -137,7 +137,7 @@ class JobProcess:
         self._is_stopped = is_stopped
         self._function = function
         self._timeout_s = timeout_s
-        self._thread = ThreadPoolExecutor(1, NAME)
+        self._thread = PatientExecutor(1, NAME)
         self._child: _Child | None = None
         self._is_killed = False
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.thread_starts import in_thread
 from woodpecker.streaming.client.queues.worker import SharedMessage
 
 Job = Callable[[SharedMessage], object]
@@ -96,7 +97,7 @@ def _outcome_of(call: Callable[[], object]) -> tuple[object, Failure]:
 def _as_awaitable(work: Any) -> Awaitable[object]:  # noqa: ANN401  from ``_unfinished``
     if inspect.isawaitable(work):
         return work
-    return asyncio.wrap_future(work) if isinstance(work, Future) else asyncio.to_thread(work.get)
+    return asyncio.wrap_future(work) if isinstance(work, Future) else in_thread(work.get)
 
 
 def _unfinished(function: Job, result: object) -> list[Any]:

@@ -9,7 +9,7 @@ import inspect
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from concurrent.futures import BrokenExecutor, Executor, ThreadPoolExecutor
+from concurrent.futures import BrokenExecutor, Executor
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -17,6 +17,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.thread_starts import PatientExecutor
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.queues.job_results import (
     Failure,
@@ -256,7 +257,7 @@ async def run_in_tasks(runner: Runner, plan: Plan) -> None:
         return
     is_async = inspect.iscoroutinefunction(plan.function)
     # The event loop's own executor may have fewer threads than ``concurrency``.
-    threads = None if is_async else ThreadPoolExecutor(plan.concurrency, THREAD_NAME)
+    threads = None if is_async else PatientExecutor(plan.concurrency, THREAD_NAME)
 
     async def work(_: int) -> None:
         while (message := await runner.next()) is not None:
