@@ -13,7 +13,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
@@ -22,6 +22,7 @@ import pytest
 import typer
 
 from woodpecker.host.programs import ProgramMissing
+from woodpecker.runtime.forks import import_grpc
 
 if TYPE_CHECKING:
     from woodpecker.testing.servers.minio import MinioServer
@@ -39,6 +40,10 @@ pytest_plugins = [
 # The interpreter for Windows has no xdist.
 if find_spec("xdist"):
     pytest_plugins.append("tests.scheduling")
+
+# Tests hand gRPC's objects to Woodpecker, which would use a copy if they imported gRPC first.
+with suppress(ImportError):
+    import_grpc()
 
 # Unit tests use these helpers too, and may import them first.
 pytest.register_assert_rewrite("tests.combinations.growth.load")

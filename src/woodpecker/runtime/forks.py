@@ -6,17 +6,22 @@ per call.
 Some libraries run process-wide threads, which a child does not inherit. If the parent has used such
 a library, every call to it in the child would hang, even from the child's own client. So the child
 loads a new copy of the library.
+
+gRPC has its own support of forks, which restarts its threads in the child. Those crash the child if
+the parent had a channel open. Woodpecker therefore turns that support off. If the program may rely on
+it, Woodpecker leaves the program's gRPC alone, and uses a copy from the start.
 """
 
 from __future__ import annotations
 
 import ctypes
+import logging
 import os
 import sys
 import threading
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
 from types import ModuleType
 from typing import Literal, Protocol, TypeVar
@@ -27,6 +32,9 @@ from woodpecker.runtime.reloading import reload_library
 
 Library = Literal["obstore", "grpc"]
 T = TypeVar("T")
+
+FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
+_OFF = ("", "0", "f", "false", "n", "no")
 
 
 class Handle(Protocol):
@@ -42,7 +50,10 @@ _USERS: dict[Library, tuple[str, ...]] = {
 }
 _used: set[Library] = set()
 _inherited: set[Library] = set()  # their threads are in the process that forked this one
-_own: set[Library] = set()  # loaded by Woodpecker; the program decides about one that it loaded
+_own: set[Library] = set()  # loaded by Woodpecker
+_found: set[Library] = set()  # loaded already when Woodpecker asked for it
+_may_crash_children: set[Library] = set()  # the next fork warns of it
+_in_use: dict[Library, ModuleType] = {}
 _loading = threading.Lock()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
 # The key is the object's id, because obstore's stores compare by value.
@@ -75,13 +86,40 @@ def use_threads_of(library: Library) -> None:
     with _loading:
         if library in _used and library not in _inherited:
             return
-        is_own = library in _own or library in _inherited
-        with _without_fork_support() if library == "grpc" and is_own else nullcontext():
-            _used.add(library)
-            _keep_initialized(
-                _load_again(library) if library in _inherited else import_module(library)
-            )
-        _inherited.discard(library)
+        _used.add(library)
+        is_ours = library in _own and FORK_SUPPORT not in os.environ
+        if library in _inherited:
+            with _without_fork_support() if library == "grpc" else nullcontext():
+                _begin_to_use(library, _load_again(library))
+            _inherited.discard(library)
+        elif library == "grpc" and _has_fork_support():
+            _use_copy_of_grpc()
+        else:
+            with _without_fork_support() if is_ours else nullcontext():
+                _begin_to_use(library, import_module(library))
+
+
+def copy_in_use(library: Library) -> ModuleType:
+    """Return the copy of a library that Woodpecker uses, which ``import`` may not find."""
+    return _in_use.get(library) or import_module(library)
+
+
+def _has_fork_support() -> bool:
+    """Return whether the gRPC that ``import`` finds may have to support the program's forks."""
+    if FORK_SUPPORT in os.environ:
+        return os.environ[FORK_SUPPORT].lower() not in _OFF
+    return "grpc" in _found and "grpc" not in _own
+
+
+def _use_copy_of_grpc() -> None:
+    """Use a copy without support of forks or, where none can be loaded, the program's gRPC."""
+    shared = import_module("grpc")
+    if sys.platform == "linux":
+        with suppress(OSError, ImportError, AttributeError), _without_fork_support():
+            _begin_to_use("grpc", reload_library("grpc", _USERS["grpc"]))
+    if "grpc" not in _in_use:
+        _may_crash_children.add("grpc")
+        _begin_to_use("grpc", shared)
 
 
 def _load_again(library: Library) -> ModuleType:
@@ -95,41 +133,56 @@ def _load_again(library: Library) -> ModuleType:
         ) from error
 
 
-def _keep_initialized(library: ModuleType) -> None:
-    """Keep gRPC initialized for the life of the process.
+def _begin_to_use(library: Library, module: ModuleType) -> None:
+    """Note the copy, and keep gRPC initialized for the life of the process.
 
     When its last user releases it, gRPC waits for its thread. In a forked child, a garbage
     collection that triggers this would hang forever.
     """
-    if library.__name__ == "grpc":
-        library.aio.init_grpc_aio()
+    _in_use[library] = module
+    if library == "grpc":
+        module.aio.init_grpc_aio()
 
 
 def import_grpc() -> None:
-    """Import gRPC without its own support of forks. Raises: ImportError."""
+    """Import gRPC without its own support of forks, unless that is wanted. Raises: ImportError."""
     # While another thread is reloading it, it is missing from sys.modules.
-    if "grpc" not in _used and "grpc" not in sys.modules:
-        with _loading, _without_fork_support():
-            import_module("grpc")
-            _own.add("grpc")
+    if "grpc" in _used:
+        return
+    if "grpc" in sys.modules:
+        _found.add("grpc")
+        return
+    with _loading, nullcontext() if FORK_SUPPORT in os.environ else _without_fork_support():
+        import_module("grpc")
+        _own.add("grpc")
 
 
 @contextmanager
 def _without_fork_support() -> Iterator[None]:
-    """Turn off gRPC's own support of forks, which crashes the child if a thread of the parent uses gRPC.
+    """Turn off gRPC's own support of forks.
 
     Each copy of gRPC asks the environment once: when it is loaded or, from 1.86 on, when it starts.
-    What the environment says already is left alone.
     """
-    name = "GRPC_ENABLE_FORK_SUPPORT"
-    if name in os.environ:
-        yield
-        return
-    os.environ[name] = "0"
+    before = os.environ.get(FORK_SUPPORT)
+    os.environ[FORK_SUPPORT] = "0"
     try:
         yield
     finally:
-        os.environ.pop(name, None)  # programs that this one starts decide for themselves
+        # The program's gRPC, and programs that this one starts, decide for themselves.
+        if before is None:
+            os.environ.pop(FORK_SUPPORT, None)
+        else:
+            os.environ[FORK_SUPPORT] = before
+
+
+def _in_parent() -> None:
+    if _may_crash_children:
+        _may_crash_children.clear()
+        logging.getLogger("woodpecker").warning(
+            "this process has forked after Woodpecker used the program's gRPC, whose support of "
+            "forks can crash the child: set %s=0, or start workers by 'spawn'",
+            FORK_SUPPORT,
+        )
 
 
 def _in_child() -> None:
@@ -147,4 +200,4 @@ def _in_child() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_child)
+    os.register_at_fork(after_in_parent=_in_parent, after_in_child=_in_child)

@@ -17,6 +17,8 @@ import threading
 from contextlib import suppress
 from typing import Any
 
+from woodpecker.runtime.forks import copy_in_use
+
 WAKEUP_BYTES = 4096
 
 _log = logging.getLogger("woodpecker")
@@ -43,7 +45,9 @@ def drain_grpc_wakeups() -> bool:
 def _pollers() -> list[Any]:
     targets = (getattr(thread, "_target", None) for thread in threading.enumerate())
     owners = (getattr(target, "__self__", None) for target in targets)
-    return [owner for owner in owners if type(owner).__name__ == "PollerCompletionQueue"]
+    # The program may run another copy of gRPC, whose poller is none of our business.
+    ours = copy_in_use("grpc")._cython.cygrpc.PollerCompletionQueue  # noqa: SLF001  see above
+    return [owner for owner in owners if isinstance(owner, ours)]
 
 
 def _replace_reader(poller: Any, loop: asyncio.AbstractEventLoop) -> None:  # noqa: ANN401  a private class

@@ -1,14 +1,16 @@
-"""Loads a second copy of a native library that runs threads, for use in a forked child.
+"""Loads a second copy of a native library that runs threads, for the reasons in ``forks.py``.
 
-The system's loader keeps one set of variables per file, so the child loads a copy of the file. The
+The system's loader keeps one set of variables per file, so this loads a copy of the file. The
 modules that use the library are reloaded in place. Other code may still hold their old classes.
 That works because a function looks up its globals when it runs, and so finds the new library.
 """
 
 from __future__ import annotations
 
+import builtins
 import os
 import sys
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module, reload
@@ -17,8 +19,11 @@ from importlib.util import spec_from_file_location
 from pathlib import Path
 from pkgutil import iter_modules
 from types import ModuleType
+from typing import Any
 
 _MFD_CLOEXEC = 1
+# A thread that is held back may hold the lock of a module that the copy needs.
+_HOLD_S = 10.0
 
 
 def reload_library(package: str, users: tuple[str, ...]) -> ModuleType:
@@ -30,6 +35,33 @@ def reload_library(package: str, users: tuple[str, ...]) -> ModuleType:
     """
     for start in users:
         _import_all(start)
+    with _others_held_back(package):
+        return _load_copy(package, users)
+
+
+@contextmanager
+def _others_held_back(package: str) -> Iterator[None]:
+    """Make other threads wait with their imports of ``package``, which would find the copy.
+
+    gRPC imports its own parts in its functions, for example each time that it opens a channel.
+    """
+    usual, loader, is_over = builtins.__import__, threading.get_ident(), threading.Event()
+
+    def wait_and_import(name: str, *args: Any, **kwargs: Any) -> ModuleType:  # noqa: ANN401
+        if name.partition(".")[0] == package and threading.get_ident() != loader:
+            is_over.wait(_HOLD_S)
+        return usual(name, *args, **kwargs)
+
+    builtins.__import__ = wait_and_import
+    try:
+        yield
+    finally:
+        is_over.set()
+        if builtins.__import__ is wait_and_import:
+            builtins.__import__ = usual
+
+
+def _load_copy(package: str, users: tuple[str, ...]) -> ModuleType:
     # In the order in which their imports ended, so each module comes after those that it needs.
     loaded = sys.modules.copy()
     old = {name: loaded[name] for name in loaded if name.partition(".")[0] == package}

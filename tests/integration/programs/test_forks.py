@@ -170,6 +170,82 @@ OWN_CALLS = """
     ask()
     os._exit(0)
 """
+# gRPC's support of forks would start threads in the child, which often crash it beside an open client.
+GRPC_FIRST = """
+    import os, signal, sys
+    import grpc
+    import woodpecker as wp
+
+    store, metadata, service = sys.argv[1:]
+    setting = os.environ.get("GRPC_ENABLE_FORK_SUPPORT")
+    with (
+        wp.blocking.streaming.connect(service) as streaming,
+        wp.blocking.connect(store, metadata=metadata) as client,
+        streaming.create_channel("first", exist_ok=True).producer() as producer,
+    ):
+        assert sys.modules["grpc"] is grpc
+        assert os.environ.get("GRPC_ENABLE_FORK_SUPPORT") == setting
+        for _ in range(2):
+            client.list_logs()
+            producer.submit(b"on its way")
+            if not (pid := os.fork()):
+                signal.alarm(40)
+                print(len(os.listdir("/proc/self/task")), end="", flush=True)
+                with wp.blocking.streaming.connect(service) as own:
+                    own.list_channels()
+                os._exit(0)
+            assert os.waitpid(pid, 0)[1] == 0
+"""
+NO_COPY = """
+    import logging, os, sys
+    import grpc
+    import woodpecker as wp
+    from woodpecker.runtime import reloading
+
+    def refuse():
+        raise OSError
+
+    reloading.memory_file = refuse
+    logging.basicConfig(stream=sys.stdout)
+    with wp.blocking.streaming.connect(sys.argv[1]) as streaming:
+        streaming.list_channels()
+    for _ in range(2):
+        if not (pid := os.fork()):
+            os._exit(0)
+        os.kill(pid, 9)  # gRPC may keep it from getting that far
+        os.waitpid(pid, 0)
+"""
+# The program's server and Woodpecker's run on one event loop, each on its own copy of gRPC.
+TWO_COPIES = """
+    import asyncio, sys
+    import grpc
+    from woodpecker.runtime import grpc_wakeups
+    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.server.roles.streaming import _make_server
+    from woodpecker.streaming.transport.services import Services
+
+    async def ask(address):
+        async with grpc.aio.insecure_channel(address) as channel:
+            try:
+                await channel.unary_unary("/no.Such/Method")(b"", timeout=30)
+            except grpc.aio.AioRpcError as error:
+                print(error.code().name)
+
+    async def serve():
+        theirs = grpc.aio.server()
+        port = theirs.add_insecure_port("127.0.0.1:0")
+        await theirs.start()
+        ours = await _make_server("127.0.0.1:0", SystemRuntime(), None)
+        await ours.start(Services())
+        assert not isinstance(ours._server, grpc.aio.Server)
+        assert len(grpc_wakeups._pollers()) == 1
+        await ask(ours.address)
+        await ask(f"127.0.0.1:{port}")
+        await ours.close()
+        await theirs.stop(None)
+
+    asyncio.run(serve())
+"""
 SERVING = """
     import asyncio, os, signal, sys
     from woodpecker.runtime.runtime import SystemRuntime
@@ -212,12 +288,12 @@ LEAVING = """
 """
 
 
-def run(program: str, *args: str) -> str:
+def run(program: str, *args: str, **env: str) -> str:
     # A child that hangs until its alarm then says where.
     dump = "import faulthandler, signal; faulthandler.register(signal.SIGALRM, chain=True)"
     done = subprocess.run(
         [sys.executable, "-X", "faulthandler", "-c", dump + textwrap.dedent(program), *args],
-        capture_output=True, text=True, timeout=120, check=False, env=clean_env(),
+        capture_output=True, text=True, timeout=120, check=False, env=clean_env(**env),
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -256,6 +332,21 @@ def test_grpc_starts_no_threads_in_a_child(cluster):
 
 def test_a_program_keeps_its_own_calls_of_grpc_in_a_child(cluster):
     assert run(OWN_CALLS, cluster.streaming[0]).split() == ["UNIMPLEMENTED"] * 2
+
+
+@pytest.mark.parametrize("env", first_in_ci(1, [{}, {"GRPC_ENABLE_FORK_SUPPORT": "1"}]), ids=str)
+def test_children_work_though_the_program_has_imported_grpc_first(cluster, env):
+    node = cluster.nodes[0]
+    places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
+    assert run(GRPC_FIRST, *places, **env) == "11"
+
+
+def test_without_a_copy_of_grpc_the_first_fork_warns(cluster):
+    assert run(NO_COPY, cluster.streaming[0]).count("GRPC_ENABLE_FORK_SUPPORT=0") == 1
+
+
+def test_a_programs_own_grpc_works_beside_woodpeckers():
+    assert run(TWO_COPIES).split() == ["UNIMPLEMENTED"] * 2
 
 
 def test_a_child_serves_though_its_parent_has_served():

@@ -1,6 +1,8 @@
 """The copy of a native library that a forked child loads."""
 
 import os
+import sys
+import threading
 from pathlib import Path
 
 import xxhash._xxhash
@@ -18,3 +20,16 @@ def test_a_library_is_copied_to_memory_on_a_python_without_memfd_create(monkeypa
         assert not os.get_inheritable(int(copy.name))
     finally:
         os.close(int(copy.name))
+
+
+def test_another_thread_never_imports_the_copy(monkeypatch):
+    usual, found = object(), []
+    other = threading.Thread(target=lambda: found.append(__import__("a_library")))
+    with reloading._others_held_back("a_library"):
+        monkeypatch.setitem(sys.modules, "a_library", copy := object())
+        other.start()
+        assert __import__("a_library") is copy
+        other.join(0.05)
+        sys.modules["a_library"] = usual
+    other.join()
+    assert found == [usual]

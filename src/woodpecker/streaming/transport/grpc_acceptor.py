@@ -30,6 +30,8 @@ from woodpecker.streaming.transport.grpc_settings import Options
 AT_ONCE = 32
 
 _cygrpc: Any = import_module("grpc._cython.cygrpc")
+# A later import might find the program's copy of gRPC instead of ours (``runtime/forks.py``).
+_server: Any = import_module("grpc.aio._server")
 
 
 def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
@@ -37,7 +39,7 @@ def make_server(options: Options, runtime: Runtime) -> grpc.aio.Server:
     loop = _cygrpc.get_working_loop()
     core = _Core(loop, None, (), (), options, None)
     core.runtime = runtime
-    server: grpc.aio.Server = object.__new__(import_module("grpc.aio._server").Server)
+    server: grpc.aio.Server = object.__new__(_server.Server)
     vars(server).update(_loop=loop, _server=core)
     core.drains_wakeups = drain_grpc_wakeups()
     return server
