@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import TypeVar
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
@@ -38,6 +39,7 @@ FULL_BLOCKS_PER_GIB = 256
 BYTES, SMALL_BYTES, READ_BYTES = 16_384, 100, 64 << 20
 PLAN = Plan(pairs=7, seconds=0.35)
 
+T = TypeVar("T")
 Scores = dict[str, float]
 
 
@@ -77,6 +79,14 @@ async def run(base: str, was: Mapping[str, float], say: Say, *, plan: Plan = PLA
             found = _each(max, found, await part(base, plan, say))
         scores |= found
     return scores
+
+
+async def below(base: str | None, work: Callable[[str], Awaitable[T]]) -> T:
+    """Run ``work`` with that directory, or else with a temporary one."""
+    if base:
+        return await work(base)
+    with TemporaryDirectory(prefix="woodpecker-guard-") as directory:
+        return await work(directory)
 
 
 async def baseline(base: str, say: Say, *, plan: Plan = PLAN) -> list[Row]:

@@ -100,7 +100,10 @@ async def run(
                         work = _measure(store, system, plan, java_warm_up_s)
                         rows.append(await within_free_space(target.directory, work))
                         say(", ".join(_cells(rows[-1])))
-        except Exception as error:  # noqa: BLE001  each client has its own, and the other rows must survive
+        except Exception as error:
+            # After a signal, the error is only a result of the cleanup.
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise
             note = "" if isinstance(error, NotHere) else f"{FAILED}{error!r}"
             rows.append(
                 Row(name=f"{part} was not measured: {note or error}", figures={}, note=note)

@@ -54,8 +54,15 @@ async def running(
         limit=LINE_LIMIT_BYTES,
         preexec_fn=end_with_parent,
     )
-    try:
+    async with killed_at_the_end(process):
         yield process
+
+
+@asynccontextmanager
+async def killed_at_the_end(process: Process) -> AsyncIterator[None]:
+    """Make sure that a helper program has ended after the block, also if that is cancelled."""
+    try:
+        yield
     finally:
         with suppress(ProcessLookupError):
             process.kill()
@@ -130,9 +137,11 @@ async def end(process: Process) -> None:
     """Stop a server that ``serving`` has started. If it takes too long, kill it."""
     with suppress(ProcessLookupError):
         process.terminate()
-    with suppress(TimeoutError):
-        await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
-    await kill(process)
+    try:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(process.wait(), STOP_TIMEOUT_S)
+    finally:
+        await kill(process)
 
 
 async def kill(process: Process) -> None:

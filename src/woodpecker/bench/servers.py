@@ -54,12 +54,12 @@ async def _seaweed(directory: Path) -> AsyncIterator[StoreUrls]:
             f"seaweed needs an extra: pip install 'woodpecker-wal[testing]' ({error})"
         ) from error
     server = SeaweedServer(directory, buckets=(BUCKET,))
-    await server.start()
-    os.environ.update(server.credentials)
     try:
+        await server.start()
+        os.environ.update(server.credentials)
         yield StoreUrls(server.url(BUCKET))
     finally:
-        await server.stop()
+        await server.kill()
 
 
 @asynccontextmanager
@@ -72,9 +72,9 @@ async def _minio(directory: Path) -> AsyncIterator[StoreUrls]:
             f"minio needs an extra: pip install 'woodpecker-wal[testing]' ({error})"
         ) from error
     server = MinioServer(directory, buckets=(BUCKET,))
-    await server.start()
-    os.environ.update(server.credentials)
     try:
+        await server.start()
+        os.environ.update(server.credentials)
         yield StoreUrls(server.url(BUCKET))
     finally:
         await server.kill()

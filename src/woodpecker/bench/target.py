@@ -18,6 +18,7 @@ from woodpecker.app.store.urls import as_url
 from woodpecker.bench.nodes import Nodes, started_nodes
 from woodpecker.bench.raw_object import RawStore
 from woodpecker.bench.requests import Requests
+from woodpecker.bench.stopping import to_the_end
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -82,7 +83,10 @@ class Target:
         return RawStore(self.settings, os.environ)
 
     async def remove(self) -> None:
-        """Delete everything the run has written, as far as the store can."""
+        """Delete everything the run has written, as far as the store can, even if cancelled."""
+        await to_the_end(self._remove())
+
+    async def _remove(self) -> None:
         if self.directory is not None:
             shutil.rmtree(self.directory, ignore_errors=True)
         if self.metadata is not None:

@@ -11,6 +11,7 @@ import importlib
 import json
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import Row
+from woodpecker.bench.stopping import run_benchmark, to_the_end
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 
@@ -69,6 +71,7 @@ GROUPS = {
     "steady": ("neighbour", "neighbour_quorum", "jobs", "channel", "many_topics"),
 }
 RESULT = "result.json"
+PART_END_S = 45.0
 
 
 async def run(target: Target, plan: Plan, say: Say, *, only: Sequence[str] = ()) -> list[Row]:
@@ -103,13 +106,23 @@ async def _measure_in_child(name: str, base: Path, plan: Plan) -> list[Found] | 
     loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
     argv = [sys.executable, "-m", __name__, name, str(base), json.dumps(asdict(plan)), loop]
     async with running(argv, stdout=sys.__stderr__) as process:
-        if await process.wait():
-            raise Unavailable(f"the part {name} has failed, for the reason above")
+        try:
+            if await process.wait():
+                raise Unavailable(f"the part {name} has failed, for the reason above")
+        finally:
+            await to_the_end(_let_end(process))
     result = json.loads((base / RESULT).read_text())
     (base / RESULT).unlink()
     if isinstance(result, str):
         return result
     return [Found(goal=Goal(**one.pop("goal")), **one) for one in result]
+
+
+async def _let_end(part: asyncio.subprocess.Process) -> None:
+    """Give a part the time to end its servers, which would otherwise go on writing for a moment."""
+    with suppress(ProcessLookupError, TimeoutError):
+        part.terminate()
+        await asyncio.wait_for(part.wait(), PART_END_S)
 
 
 async def _measure(name: str, base: str, plan: Plan) -> list[Found] | str:
@@ -124,8 +137,8 @@ async def _measure(name: str, base: str, plan: Plan) -> list[Found] | str:
 def _main(name: str, base: str, plan_json: str, loop: str) -> None:
     plan = Plan(**json.loads(plan_json))
     try:
-        with asyncio.Runner(loop_factory=importlib.import_module(loop).new_event_loop) as runner:
-            result = runner.run(_measure(name, base, plan))
+        new_loop = importlib.import_module(loop).new_event_loop
+        result = run_benchmark(_measure(name, base, plan), new_loop)
     except WoodpeckerError as error:
         sys.exit(str(error))
     # The whole table takes long, and a later part may fail.

@@ -18,6 +18,7 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka_server import kafka_jars, kafka_server
 from woodpecker.bench.peers.run import cache_directory
+from woodpecker.bench.processes import killed_at_the_end
 from woodpecker.testing.kafka import KafkaBroker
 
 TESTS = 100
@@ -68,7 +69,8 @@ async def _first_start() -> float:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", FIRST_PROGRAM, stdout=asyncio.subprocess.PIPE
     )
-    return float((await process.communicate())[0])
+    async with killed_at_the_end(process):
+        return float((await process.communicate())[0])
 
 
 def _with_test_brokers() -> tuple[dict[str, list[float]], int]:

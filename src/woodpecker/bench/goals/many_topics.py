@@ -14,7 +14,7 @@ from woodpecker.bench.distant.topics import scaled, send_to_each, topic_names
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import client_library
-from woodpecker.bench.processes import TAIL_BYTES, child_environment
+from woodpecker.bench.processes import TAIL_BYTES, child_environment, killed_at_the_end
 from woodpecker.errors import Unavailable
 from woodpecker.host.machine import now, peak_rss_mb
 
@@ -105,7 +105,8 @@ async def _command(store: str, command: str, *arguments: str) -> Found:
         stderr=asyncio.subprocess.STDOUT,
         env=child_environment(),
     )
-    output, _ = await process.communicate()
+    async with killed_at_the_end(process):
+        output, _ = await process.communicate()
     if process.returncode:
         raise Unavailable(f"`woodpecker {command}` has failed: {output.decode()[-TAIL_BYTES:]}")
     return Found(goal=Goal(f"`woodpecker {command}`", None, " s"), value=now() - begin)

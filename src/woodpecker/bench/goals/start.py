@@ -13,7 +13,13 @@ from tempfile import TemporaryDirectory
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
-from woodpecker.bench.processes import HOST, child_environment, free_port, serving
+from woodpecker.bench.processes import (
+    HOST,
+    child_environment,
+    free_port,
+    killed_at_the_end,
+    serving,
+)
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import WOODPECKER
 
@@ -66,8 +72,9 @@ async def _cpu_ms(argv: Sequence[str], variables: Mapping[str, str]) -> float:
     process = await asyncio.create_subprocess_exec(
         *argv, stdout=asyncio.subprocess.DEVNULL, env={**inherited, **variables}
     )
-    if await process.wait():
-        raise Unavailable(f"`{' '.join(argv)}` has failed, for the reason above")
+    async with killed_at_the_end(process):
+        if await process.wait():
+            raise Unavailable(f"`{' '.join(argv)}` has failed, for the reason above")
     return 1000 * (_children_s() - before)
 
 

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from woodpecker.bench.peers.base import NotHere, find_program
-from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
+from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, killed_at_the_end, serving
 from woodpecker.host.locks import try_lock
 
 VERSION = "4.1.2"
@@ -156,11 +156,9 @@ async def _done(argv: Sequence[str], timeout_s: float) -> None:
         stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
     )  # fmt: skip
     try:
-        async with asyncio.timeout(timeout_s):
+        async with killed_at_the_end(process), asyncio.timeout(timeout_s):
             output, _ = await process.communicate()
     except TimeoutError:
-        process.kill()
-        await process.wait()
         raise NotHere(f"{argv[0]} took more than {timeout_s} s") from None
     if process.returncode:
         raise NotHere(f"{argv[0]} failed: {output.decode()[-TAIL_BYTES:]}")

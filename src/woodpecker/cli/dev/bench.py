@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Annotated
 
 import typer
@@ -748,26 +745,25 @@ def guard(
     """
     from woodpecker.bench import guard as bench
     from woodpecker.bench.report import Report, from_json, to_json
+    from woodpecker.bench.stopping import run_benchmark
     from woodpecker.host.machine import interpreter_build, load_average
 
     metadata_for(ctx)
     load = load_average()
-    with ExitStack() as stack:
-        base = store or stack.enter_context(TemporaryDirectory(prefix="woodpecker-guard-"))
-        if update:
-            rows = asyncio.run(bench.baseline(base, say))
-            report = Report(
-                command="guard",
-                store="scratch",
-                rows=rows,
-                load_average=load,
-                build=interpreter_build(),
-                loop="asyncio",
-            )
-            write_file(baseline, to_json(report) + "\n")
-            return
-        was = bench.ratios(from_json(read_file(baseline), where=str(baseline)).rows)
-        scores = asyncio.run(bench.run(base, was, say))
+    if update:
+        rows = run_benchmark(bench.below(store, lambda base: bench.baseline(base, say)))
+        report = Report(
+            command="guard",
+            store="scratch",
+            rows=rows,
+            load_average=load,
+            build=interpreter_build(),
+            loop="asyncio",
+        )
+        write_file(baseline, to_json(report) + "\n")
+        return
+    was = bench.ratios(from_json(read_file(baseline), where=str(baseline)).rows)
+    scores = run_benchmark(bench.below(store, lambda base: bench.run(base, was, say)))
     missing = was.keys() - scores.keys()
     if missing:
         raise InvalidRequest(

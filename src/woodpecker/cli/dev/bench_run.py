@@ -123,13 +123,14 @@ def measuring(command: Callable[..., None]) -> Callable[..., None]:
 def measure(run: Run, work: Work, show: Callable[[Report], list[str]] | None = None) -> Report:
     """Run, print, write, draw, compare. Returns what was found. ``show`` replaces the usual text."""
     from woodpecker.bench.report import compare, from_json, lines, to_json
+    from woodpecker.bench.stopping import run_benchmark
 
     for path in (run.json, run.plot):
         if path is not None and path != STDOUT:
             _check_writable(path)
     old = None if run.compare is None else from_json(read_file(run.compare), where=str(run.compare))
-    with asyncio.Runner(loop_factory=_loop_factory(run)) as runner:
-        report = runner.run(_report(run, work))
+    loop_factory = _loop_factory(run)
+    report = run_benchmark(_report(run, work), loop_factory)
     if run.json is not None and run.json != STDOUT:
         write_file(run.json, to_json(report) + "\n")
     print(to_json(report) if run.json == STDOUT else "\n".join((show or lines)(report)))
