@@ -67,6 +67,8 @@ THEMES = {
 # Likewise, the fields of a plan without which a mutant has no effect.
 NEEDS = {
     "control_blocks_dropped": ("producers",),
+    "nodes_confirm_one_copy": ("impatient_nodes",),
+    "nodes_never_close": ("impatient_nodes",),
     "register_not_folded": ("producers",),
     "stream_child_has_no_subscriptions": ("splits",),
     "stream_cursors_hold_done": ("migrate_s",),

@@ -25,6 +25,7 @@ from woodpecker.core.indexing import may_index
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, next_scale, should_prepare, young_below
+from woodpecker.core.silent_writers import has_ended, may_close_for
 from woodpecker.core.space import SHORT_LIVED
 from woodpecker.core.staleness import may_be_forgotten
 from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
@@ -112,6 +113,16 @@ class SegmentChain:
     def next_seq(self) -> int:
         """The seq after the closed segments, as last read."""
         return self._manifest.next_seq
+
+    @property
+    def digest(self) -> str:
+        """The digest of the last block in the closed segments, as last read."""
+        return self._manifest.digest
+
+    @property
+    def is_closed_by_replicas(self) -> bool:
+        """Whether the replicas had closed the open segment when the manifest was last read [L58]."""
+        return self._open is not None and _was_closed(self._manifest, self._open.segment)
 
     @property
     def ends_at_loss(self) -> bool:
@@ -353,14 +364,18 @@ class SegmentChain:
         assert self._open is not None
         await self._open.writer.abandon()
 
-    async def recover_open(self) -> Recovered:
+    async def recover_open(self) -> Recovered | None:
         """Fence the open segment after ``stop_sending`` and find its end, as a take-over would.
+
+        Returns None if its replicas have closed it already.
 
         Raises:
             Unavailable: try again. Fenced: a later opener has closed the segment. Others as in
                 ``SegmentStore.recover``.
         """
         assert self._open is not None
+        if self.is_closed_by_replicas:
+            return None
         segment = self._open.segment
         ref = SegmentRef(log_id=self.owner.log_id, segment=segment, name=self._name)
         store = self._env.store_of(self._manifest, segment)
@@ -370,6 +385,8 @@ class SegmentChain:
             # A later opener may have caused the missing or unexpected data. If so, raise Fenced
             # instead.
             await self.confirm()
+            if _was_closed(self._manifest, segment):
+                return None
             raise
 
     async def close_open(
@@ -380,9 +397,16 @@ class SegmentChain:
         Without ``found``, all blocks must have been acknowledged. Nothing more is sent to the
         segment, even if the CAS fails. A segment without blocks is dropped. With ``opens_next``,
         the same CAS opens the prepared segment.
+
+        If the replicas close the segment first, their end counts, and no segment is opened [L58].
         """
         at = self._open
         assert at is not None
+        if self.is_closed_by_replicas:
+            self._open = self.current = None
+            await at.writer.abandon()
+            self._env.hub.moved(self.owner.log_id)
+            return
         end = await self._finish(at) if found is None else at.cut_to(found)
         self._open = self.current = None
         if at.index is not None:
@@ -404,6 +428,9 @@ class SegmentChain:
         except BaseException:
             await writer.abandon()
             raise
+        if self._manifest.next_segment_id <= following.id:
+            await writer.abandon()
+            return
         self._env.observer.count(Counter.ROLLS, kind=str(before.kind))
         self._begin(following, writer, asked_ms)
 
@@ -457,6 +484,7 @@ class SegmentChain:
                 register_key=key,
                 ended=register.ended,
                 next=following,
+                may_be_closed=may_close_for(at.segment),
             ),
             timeout_ms=self.options.append_timeout_ms,
         )
@@ -505,7 +533,7 @@ class SegmentChain:
         return may_be_forgotten(unconfirmed_ms, has_evidence=self.has_evidence)
 
     async def confirm_open(self) -> None:
-        """Check that the manifest shows the open segment as ours. Raises: Fenced, Unavailable."""
+        """Check that the manifest knows the open segment as ours. Raises: Fenced, Unavailable."""
         at, owner = self._open, self.owner
         asked_ms = self._env.runtime.monotonic_ms()
         # A search for evidence could fail, and so hide a manifest that has gone back.
@@ -514,7 +542,7 @@ class SegmentChain:
             return
         if now is None or not now.owned_by(owner.log_id, owner.epoch, owner.token):
             why = "this writer no longer owns it"
-        elif now.open_segment is None or now.open_segment.id != at.segment.id:
+        elif not (_is_open(now, at.segment) or _was_closed(now, at.segment)):
             why = f"its metadata does not show segment {at.segment.id} as open"
         else:
             self._confirmed_ms = asked_ms
@@ -551,6 +579,15 @@ class SegmentChain:
                 if segment.id == segment_id:
                     return segment
         return None
+
+
+def _is_open(manifest: Manifest, segment: Segment) -> bool:
+    return manifest.open_segment is not None and manifest.open_segment.id == segment.id
+
+
+def _was_closed(manifest: Manifest, segment: Segment) -> bool:
+    """Whether a manifest that names the segment's writer shows that the replicas have closed it."""
+    return may_close_for(segment) and has_ended(manifest, segment.id)
 
 
 class OwnershipCheck:

@@ -26,7 +26,7 @@ from woodpecker.core.segment_life import (
     Wanted,
     step,
 )
-from woodpecker.errors import Closed, NotWritten, Unavailable, WoodpeckerError
+from woodpecker.errors import Closed, Corrupt, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.observability import names
 from woodpecker.segments.base import Recovered
 
@@ -45,6 +45,7 @@ class BlockSender(Protocol):
     queue: AppendQueue
     sessions: Sessions
     error: WoodpeckerError | None
+    visible: int
 
     def kick(self) -> None: ...
     async def drain(self) -> None: ...
@@ -190,7 +191,8 @@ class SegmentRoller:
                 raise self._trouble
             case Effect.ROLL | Effect.CLOSE:
                 await self._close(opens_next=effect is Effect.ROLL)
-                return Signal.CLOSED
+                is_short = effect is Effect.ROLL and self._chain.current is None
+                return Signal.NOT_ROLLED if is_short else Signal.CLOSED
 
     async def _open(self) -> Event:
         try:
@@ -243,6 +245,8 @@ class SegmentRoller:
     async def _drain(self) -> Event:
         committer = self._committer
         retries = STRANDED_MS / 1000 if self._chain.can_be_stranded else None
+        if self._chain.is_closed_by_replicas:
+            retries = 0  # the manifest decides on the blocks in flight
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(retries):
                 await committer.drain()
@@ -268,10 +272,17 @@ class SegmentRoller:
         committer, chain, found = self._committer, self._chain, self._found
         segment_id = chain.segment_id
         await chain.close_open(self._register(), opens_next=opens_next, found=found)
-        if self._stranded is None or found is None:
+        if chain.next_seq < committer.visible:
+            raise Corrupt(
+                f"log {committer.name!r}: segment {segment_id} was closed at seq {chain.next_seq}, "
+                f"but entries up to {committer.visible - 1} were acknowledged: too many of its "
+                "replicas have lost data. Open a new writer to continue without these entries",
+                where=committer.name,
+            )
+        if self._stranded is None:
             return
         stranded, self._stranded, self._found = self._stranded, None, None
-        committer.settle_stranded(stranded, found.end, chain.timestamp_us)
+        committer.settle_stranded(stranded, _end_among(stranded, chain.digest), chain.timestamp_us)
         committer.env.observer.event(
             names.Event.SEGMENT_RECOVERED,
             log=committer.name,
@@ -304,3 +315,15 @@ class SegmentRoller:
         # A running task sets the timer itself when it ends.
         if self._task is None:
             self._arm_age_timer()
+
+
+def _end_among(blocks: Sequence[InFlight], digest: str) -> End | None:
+    """Return the end of a closed segment with this last digest, or None if it precedes the blocks.
+
+    The writer's own recovery may have found another end than the one that was recorded [L58].
+    """
+    for sent in blocks:
+        header = sent.block.header
+        if header.digest.hex() == digest:
+            return End(block=header.number, seq=header.end_seq, digest=digest)
+    return None

@@ -11,6 +11,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.core.commands import CloseSegment, Command, OpenWriter, Ownership
 from woodpecker.core.manifest import Claim, Loss, Manifest
 from woodpecker.core.register import Register, fold
+from woodpecker.core.silent_writers import announcing
 from woodpecker.errors import Corrupt, Fenced, LogEnded, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS
@@ -82,7 +83,7 @@ async def raise_epoch(
     to_delete: bool = False,
 ) -> tuple[Manifest, Ownership]:
     """Step 1: one CAS gives the log a new epoch under a token that nobody else has."""
-    token = env.runtime.token()
+    token = announcing(env.runtime.token())
 
     def command(manifest: Manifest | None) -> Command:
         if manifest is None or (log_id is not None and manifest.log_id != log_id):
@@ -132,6 +133,20 @@ async def close_open_segment(
         Event.SEGMENT_RECOVERED, log=name, segment=segment.id, end_seq=closed.next_seq
     )
     return closed, register
+
+
+async def close_for_writer(env: Environment, manifest: Manifest) -> None:
+    """Close the OPEN segment under its writer's epoch, so that the writer keeps the log [L58].
+
+    Raises: Fenced: the log has another owner. NotFound, Corrupt, Unavailable, OutcomeUnknown.
+    """
+    segment = manifest.open_segment
+    assert segment is not None
+    owner = Ownership(log_id=manifest.log_id, epoch=segment.epoch, token=segment.token)
+    register = await env.history(manifest).load_register(manifest.register, manifest.register_key)
+    found = await _recovered(env, manifest, owner)
+    assert found is not None
+    await close_at(env, manifest.name, manifest, owner, found, fold(register, found.facts))
 
 
 async def _recover(
@@ -214,6 +229,7 @@ async def close_at(
             register_key=key,
             ended=register.ended,
             loss=loss,
+            may_be_closed=owner.epoch == segment.epoch,
         ),
     )
     env.hub.moved(manifest.log_id)

@@ -100,6 +100,8 @@ class CloseSegment:
     ended: bool = False
     next: Segment | None = None
     loss: Loss | None = None
+    # The writer and its replicas may both close the segment, and the later one changes nothing [L58].
+    may_be_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

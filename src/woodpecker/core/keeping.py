@@ -10,11 +10,11 @@
 - The replicas of a CLOSED segment take turns to seal it. The first starts at once. Each other one
   starts if it is still unsealed after a delay that grows with the replica's index in the ensemble
   and the segment's size.
-- An OPEN segment is closed by its writer or by a takeover. A node closes it only if a live writer
-  would have left it long ago, and nothing was heard from the writer for just as long. A writer
-  leaves when a replica is draining, full or permanently gone and a better ensemble is available,
-  which even idle writers check periodically. If there is no better ensemble, a silent writer may be
-  alive, and the segment stays open.
+- A node takes a log over only if a live writer would have left its OPEN segment long ago, and
+  nothing was heard from the writer for just as long. A writer leaves when a replica is draining,
+  full or permanently gone and a better ensemble is available, which even idle writers check
+  periodically. A node also completes a takeover that was abandoned that long ago. In all other
+  cases a silent writer may be alive, and ``silent_writers.py`` applies.
 """
 
 from __future__ import annotations

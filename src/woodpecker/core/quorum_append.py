@@ -12,11 +12,11 @@ the new state and the effects for the driver.
 - [L24] A lost replica's acknowledgements no longer count if it has lost records. Otherwise a block
   would count as being on A disks although the writer knows that one of them is empty.
 - A ``FENCED`` or ``GONE`` response says nothing about the outcome. The writer stops sending and
-  reads the manifest. If the segment is CLOSED or SEALED at the end E, everything up to E is in the
-  log, and the rest never will be. If it is OPEN and still ours, an operator fenced that one
-  replica, which is lost, and the writer continues. Otherwise the writer is fenced, and the outcome
-  is unknown. Acknowledgements that arrive meanwhile still count, because a fence cover intersects
-  every set of A replicas.
+  reads the manifest. If the log is still ours, an operator or the nodes [L58] have fenced that
+  replica, which is lost, and the writer continues. Otherwise the writer is fenced. If the segment
+  is then CLOSED or SEALED at the end E, everything up to E is in the log, and the rest never will
+  be. If it is not, the outcome is unknown. Acknowledgements that arrive meanwhile still count,
+  because a fence cover intersects every set of A replicas.
 - If fewer than A replicas can still accept blocks, nothing more can be confirmed (``can_confirm``).
   The driver then closes the segment as a takeover would, while the blocks in flight wait until
   their timeout.
@@ -173,7 +173,7 @@ def _lost(
 
 def _judged(pipeline: Pipeline, event: Judged) -> tuple[Pipeline, tuple[Effect, ...]]:
     pipeline = replace(pipeline, is_judging=False)
-    if event.state is State.OPEN and event.mine:
+    if event.mine:
         pipeline, effects = _lost(pipeline, event.member)
         return pipeline, effects if pipeline.has_ended else (*effects, Send())
     if event.state in (State.CLOSED, State.SEALED) and event.end_block is not None:

@@ -80,6 +80,7 @@ class Signal(StrEnum):
     WAITED = "waited"
     REFUSED = "refused"
     CLOSED = "closed"
+    NOT_ROLLED = "not rolled"  # the replicas had closed the segment first, so none is open [L58]
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +143,7 @@ class Effect(StrEnum):
     DRAIN = "await the blocks in flight"  # -> EndKnown, Unanswered
     RECOVER = "find the end"  # ignore further responses, and fence -> EndKnown, RetryLater
     GIVE_UP = "give up"  # -> FAILED
-    ROLL = "close and open the next"  # one CAS -> CLOSED
+    ROLL = "close and open the next"  # one CAS -> CLOSED, NOT_ROLLED
     CLOSE = "close"  # one CAS -> CLOSED
 
 
@@ -246,6 +247,8 @@ def _closing(life: Life, event: Event) -> Step:
             return life, Effect.RECOVER
         case Signal.CLOSED:
             return _reset_to(life, State.OPEN if life.opens_next else State.EMPTY), None
+        case Signal.NOT_ROLLED:
+            return _reset_to(life, State.EMPTY), None
     raise _unexpected(life, event)
 
 

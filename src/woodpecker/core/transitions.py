@@ -120,6 +120,7 @@ def _is_closed_as_told(manifest: Manifest, command: CloseSegment) -> bool:
     """Whether the owner's close took effect.
 
     Only the owner can close a segment, so one that is no longer OPEN was closed by this command.
+    With ``may_be_closed``, the caller must take the end from the manifest in any case.
     """
     if not _owned(manifest, command.owner):
         return False
@@ -291,6 +292,8 @@ def _append_segment(manifest: Manifest, segment: Segment) -> Answer:
 def _close_segment(manifest: Manifest, command: CloseSegment) -> Answer:
     segment = manifest.open_segment
     if segment is None or segment.id != command.segment_id:
+        if command.may_be_closed and command.segment_id < manifest.next_segment_id:
+            return manifest
         return Refusal(why=RefusalReason.BROKEN, detail=f"segment {command.segment_id} is not OPEN")
     closed = _drop_empty(manifest, command) if command.end is None else _close_at(manifest, command)
     if isinstance(closed, Refusal) or command.next is None:

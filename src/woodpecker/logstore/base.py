@@ -53,6 +53,7 @@ class HeldSegment:
     incarnation: str  # the node's incarnation when the copy was written
     size_bytes: int  # stored size of its blocks; 0 if it has only a fence
     idle_ms: float  # time since its writer last sent a block or an Advance
+    has_unconfirmed: bool = False  # it has blocks above its LAC, which readers do not see
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +85,9 @@ class Holder(Protocol):
     def held_segments(self, log_id: str) -> Sequence[HeldSegment]:
         """List the copies of one log, ordered by segment id."""
 
+    def take_written(self) -> set[str]:
+        """Return the names of the logs that have got a block since the last call."""
+
     def unsealed(self) -> Unsealed:
         """Return running totals. This must be cheap, because every heartbeat calls it."""
 
@@ -101,3 +105,11 @@ class Holder(Protocol):
 
         A drained node refuses them with ``unavailable``, so that it remains safe to stop.
         """
+
+
+def held_copy(holder: Holder, log_id: str, segment_id: int) -> HeldSegment | None:
+    """Return the node's copy of a segment, or None unless that has blocks."""
+    for held in holder.held_segments(log_id):
+        if held.segment_id == segment_id and held.size_bytes:
+            return held
+    return None

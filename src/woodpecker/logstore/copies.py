@@ -66,6 +66,7 @@ class Copies:
         self.unsealed_segments = 0
         self.unsealed_bytes = 0
         self.count = 0
+        self.written: dict[HeldLog, None] = {}  # the logs with new blocks, until they are taken
 
     def log(self, log_id: str) -> HeldLog:
         """Return the state of a log, creating it if necessary."""
@@ -104,6 +105,7 @@ class Copies:
         copy.index.append(header, place)
         copy.size_bytes += size
         self.unsealed_bytes += size
+        self.written[copy.log] = None
         self._use(copy, place[0], record_bytes(size))
 
     def adopt(self, copy: Copy, index: BlockIndex) -> None:

@@ -1,6 +1,6 @@
 """A node's background maintenance: sealing its segments and releasing obsolete copies.
 
-The rules are in ``core/keeping.py``.
+The rules are in ``core/keeping.py`` and ``core/silent_writers.py``.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.noting import note_journals_patiently
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log, sealed_key, write_sealed
-from woodpecker.client.takeover import close_open_segment
+from woodpecker.client.takeover import close_for_writer, close_open_segment
 from woodpecker.codec.compression import Buffer
+from woodpecker.core import silent_writers
 from woodpecker.core.commands import Command, OpenWriter, Ownership
 from woodpecker.core.ids import State
 from woodpecker.core.keeping import (
+    ABSENT_MS,
     SEAL_STEP_MS,
     closed_here,
     first_closed,
@@ -35,8 +37,9 @@ from woodpecker.core.proofs import Proof
 from woodpecker.core.staleness import is_damage
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.logstore.base import Holder
+from woodpecker.logstore.base import Holder, held_copy
 from woodpecker.logstore.objects import ObjectProxy
+from woodpecker.logstore.silence import SilenceWatch
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.names import Counter, Event
 from woodpecker.runtime.retry import delay_ms
@@ -72,6 +75,7 @@ class _Since:
     """The time at which this node first saw a condition hold for a segment."""
 
     segment_id: int
+    epoch: int  # of the log
     since_ms: float
 
 
@@ -94,6 +98,7 @@ class NodeMaintenance:
         self._holder = holder
         self._nodes = nodes
         self._objects = ObjectProxy(env)
+        self._silence = SilenceWatch(env, holder)
         process = f"logstore/{holder.identity.node}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, process)
         self._due = Schedule()
@@ -105,6 +110,7 @@ class NodeMaintenance:
         self._writing = asyncio.Semaphore(LARGE_JOBS)  # limits uploads that a client waits for
         self._closed: dict[str, _Since] = {}  # the next segment to seal, by log
         self._to_roll: dict[str, _Since] = {}  # the OPEN segment that should be rolled, by log
+        self._opened: dict[str, _Since] = {}  # the OPEN segment, by log
         self._failures: dict[str, int] = {}  # consecutive failed checks and jobs, by log
         self._unknown: set[str] = set()  # logs that have no manifest
         self._outages = 0  # consecutive failed reads of the metadata store
@@ -121,6 +127,7 @@ class NodeMaintenance:
         """Start the maintenance loop."""
         self._task = self._env.runtime.spawn(self._run(), "keeper")
         self._noting = self._env.runtime.spawn(note_journals_patiently(self._env), "note journals")
+        self._silence.start()
 
     async def stop(self) -> None:
         """Stop at once. Unfinished work is done by another replica or after the next start."""
@@ -128,6 +135,7 @@ class NodeMaintenance:
             self._task, self._noting, *self._looking.values(), *self._working.values()
         )
         self._task = None
+        await self._silence.stop()
 
     # --- the port ---
 
@@ -253,7 +261,7 @@ class NodeMaintenance:
         self._next_sweep_ms = now_ms + pause_ms
         for name in sorted(names):
             self._due.put(name, now_ms + spread_ms * self._env.runtime.random())
-        for remembered in (self._closed, self._to_roll):
+        for remembered in (self._closed, self._to_roll, self._opened):
             for name in [name for name in remembered if name not in names]:
                 del remembered[name]
 
@@ -347,6 +355,7 @@ class NodeMaintenance:
     async def _look(self, manifest: Manifest) -> None:
         name, log_id = manifest.name, manifest.log_id
         self._objects.learn(manifest)
+        self._silence.learn(manifest)
         self._unknown.discard(name)
         for known_id in (log_id, *(grave.log_id for grave in manifest.graves)):
             await self._release_copies(manifest, known_id)
@@ -357,6 +366,7 @@ class NodeMaintenance:
             self._holder.set_end(log_id, segment.id, segment.end.block)
         if not self._seal_if_due(manifest):
             self._close_if_absent(manifest)
+            self._close_if_overdue(manifest)
         if name not in self._jobs and name not in self._working:
             self._failures.pop(name, None)
 
@@ -398,12 +408,38 @@ class NodeMaintenance:
         if segment is None or not self._should_move(manifest, segment):
             self._to_roll.pop(name, None)
             return
-        left_ms = self._now_ms() - self._since(self._to_roll, name, segment)
-        for held in self._holder.held_segments(manifest.log_id):
-            if held.segment_id == segment.id and held.size_bytes:
-                me, idle_ms = self._holder.identity, held.idle_ms
-                if may_close(me, manifest, left_ms=left_ms, idle_ms=idle_ms):
-                    self._jobs.setdefault(name, _Job(run=lambda: self._close(manifest, segment)))
+        left_ms = self._now_ms() - self._since(self._to_roll, name, segment, manifest.epoch)
+        me, held = self._holder.identity, held_copy(self._holder, manifest.log_id, segment.id)
+        if held is not None and may_close(me, manifest, left_ms=left_ms, idle_ms=held.idle_ms):
+            self._jobs.setdefault(name, _Job(run=lambda: self._close(manifest, segment)))
+
+    def _close_if_overdue(self, manifest: Manifest) -> None:
+        """Close an OPEN segment that its writer, or a successor, has failed to close [L59]."""
+        name, segment = manifest.name, manifest.open_segment
+        place = None if segment is None else place_of(self._holder.identity, segment)
+        if segment is None or place is None or manifest.awaits_journals:
+            self._opened.pop(name, None)
+            return
+        is_replaced = manifest.epoch != segment.epoch
+        held = held_copy(self._holder, manifest.log_id, segment.id)
+        if held is None or not (is_replaced or silent_writers.may_close_for(segment)):
+            return
+        seen_ms = self._now_ms() - self._since(self._opened, name, segment, manifest.epoch)
+        if is_replaced:
+            wait_ms = ABSENT_MS + place * SEAL_STEP_MS - seen_ms
+        else:
+            # The wall clock outlasts a restart of this node, but the writer's may be wrong.
+            age_ms = max(
+                seen_ms, silent_writers.age_ms(manifest, self._env.runtime.now_us() // 1000)
+            )
+            wait_ms = silent_writers.close_in_ms(
+                manifest, place, age_ms=age_ms, idle_ms=held.idle_ms
+            )
+        if wait_ms > 0:
+            self._due.put(name, self._now_ms() + max(1.0, wait_ms))
+        elif name not in self._working:
+            close = self._close if is_replaced else self._close_for_writer
+            self._jobs.setdefault(name, _Job(run=lambda: close(manifest, segment)))
 
     def _should_move(self, manifest: Manifest, segment: Segment) -> bool:
         """Whether a live writer would close the segment and continue on other nodes.
@@ -413,11 +449,14 @@ class NodeMaintenance:
         """
         return segment.ensemble is not None and self._nodes.wanted(segment.ensemble, manifest)
 
-    def _since(self, remembered: dict[str, _Since], name: str, segment: Segment) -> float:
+    def _since(
+        self, remembered: dict[str, _Since], name: str, segment: Segment, epoch: int = 0
+    ) -> float:
         """Return when the condition was first seen for this segment, recording now if it is new."""
         known = remembered.get(name)
-        if known is None or known.segment_id != segment.id:
-            known = remembered[name] = _Since(segment_id=segment.id, since_ms=self._now_ms())
+        if known is None or (known.segment_id, known.epoch) != (segment.id, epoch):
+            known = _Since(segment_id=segment.id, epoch=epoch, since_ms=self._now_ms())
+            remembered[name] = known
         return known.since_ms
 
     # --- jobs ---
@@ -454,17 +493,28 @@ class NodeMaintenance:
                     f"log {name!r}: its writer has continued elsewhere", outcome="not_written"
                 )
             return OpenWriter(
-                log_id=now.log_id, seen_epoch=segment.epoch, token=token, claim=now.claim
+                log_id=now.log_id, seen_epoch=manifest.epoch, token=token, claim=now.claim
             )
 
-        _log.warning(
-            "log %s: the writer is gone; segment %d is closed so that it can move", name, segment.id
-        )
+        _log.warning("log %s: the writer is gone; this node closes segment %d", name, segment.id)
         await env.staleness.check_in_use(manifest)
         with contextlib.suppress(Fenced):
             taken = await env.catalog.change(name, command)
             owner = Ownership(log_id=taken.log_id, epoch=taken.epoch, token=token)
             await close_open_segment(env, name, taken, owner)
+
+    async def _close_for_writer(self, manifest: Manifest, segment: Segment) -> None:
+        """Close the segment of a silent writer, which keeps the log [L58]."""
+        name = manifest.name
+        await self._env.staleness.check_in_use(manifest)
+        try:
+            await close_for_writer(self._env, manifest)
+        except (Fenced, NotFound) as error:
+            # Usually somebody else was faster. If not, the next attempt must wait.
+            if (await self._env.catalog.read(name)) == manifest:
+                raise Unavailable(f"segment {segment.id} cannot be closed: {error}") from error
+        else:
+            _log.info("log %s: segment %d of a silent writer is closed", name, segment.id)
 
     def _failed(self, name: str, error: WoodpeckerError) -> None:
         """Record a failure and schedule a retry with exponential backoff."""

@@ -256,9 +256,15 @@ class Node:
                 incarnation=copy.replica.incarnation,
                 size_bytes=copy.size_bytes,
                 idle_ms=now_ms - copy.heard_ms,
+                has_unconfirmed=copy.replica.last > copy.replica.lac,
             )
             for segment_id, copy in sorted(log.copies.items() if log is not None else ())
         ]
+
+    def take_written(self) -> set[str]:
+        """Return the names of the logs that have got a block since the last call."""
+        written, self.copies.written = self.copies.written, {}
+        return {log.name for log in written}
 
     def unsealed(self) -> Unsealed:
         """Running totals: cheap."""

@@ -245,6 +245,17 @@ class KeepsSegments(Protocol):
         """Return the store's logs that have data here, by id. An unknown name is empty."""
 
 
+@runtime_checkable
+class ConfirmsBlocks(Protocol):
+    """A ``SegmentStore`` in which only the writer's word makes stored blocks visible."""
+
+    async def confirm_stored(self, ref: SegmentRef) -> bool:
+        """Make the durable blocks of an OPEN segment visible in place of its silent writer [L56].
+
+        Returns False if the call should be repeated later. Raises: nothing.
+        """
+
+
 def begun_by(first: BlockHeader, kind: Kind, token: str = ZERO_DIGEST) -> Segment:
     """Describe the OPEN segment that has this first block."""
     return Segment(

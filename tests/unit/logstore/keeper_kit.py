@@ -69,6 +69,9 @@ class FakeNode:
             for segment_id, size_bytes in sorted(self.copies.get(log_id, {}).items())
         ]
 
+    def take_written(self) -> set[str]:
+        return set()
+
     def unsealed(self) -> Unsealed:
         sizes = [size for held in self.copies.values() for size in held.values() if size]
         return Unsealed(segments=len(sizes), size_bytes=sum(sizes))

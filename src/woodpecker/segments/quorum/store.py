@@ -23,6 +23,7 @@ from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import CONNECT_MS, TELL_MS, Links, Peer
 from woodpecker.segments.quorum.reader import Confirmed, QuorumSource
 from woodpecker.segments.quorum.recovery import Recovery
+from woodpecker.segments.quorum.reports import confirm_stored
 from woodpecker.segments.quorum.survey import Census
 from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
@@ -138,6 +139,10 @@ class QuorumSegments:
         found = await Recovery(copies, self._runtime, token=token).salvage()
         self._watch.announce(ref.name, copies.peers)
         return found
+
+    async def confirm_stored(self, ref: SegmentRef) -> bool:
+        """See ``ConfirmsBlocks``."""
+        return await confirm_stored(Copies(self._links, ref))
 
     # --- reading ---
 

@@ -14,6 +14,7 @@ from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.manifest import End, Ensemble, Manifest, Segment
 from woodpecker.core.object_append import Fate
 from woodpecker.core.replica import Target
+from woodpecker.core.silent_writers import has_ended
 from woodpecker.errors import (
     Closed,
     Fenced,
@@ -328,7 +329,8 @@ class QuorumSegmentWriter:
                 if segment.id == self._segment.id:
                     end = None if segment.end is None else segment.end.block
                     return Fate(state=segment.state, mine=mine, end_block=end)
-        return Fate(state=None, mine=False)
+        # Old metadata that does not know the segment yet may name this writer too.
+        return Fate(state=None, mine=mine and has_ended(manifest, self._segment.id))
 
     def _stop_lost(self) -> None:
         """Stop sending to the replicas that the rules have given up."""

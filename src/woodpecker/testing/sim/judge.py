@@ -28,6 +28,7 @@ from woodpecker.testing.sim.writers import WriterRole
 
 CATCH_UP_S = 300.0
 CLEAN_S = 900.0
+CLOSE_S = 400.0  # longer than the pause between two attempts of a node
 LAST_TRIES = 60
 CALM = 0.1  # ms
 
@@ -68,6 +69,8 @@ class Judge:
         async with self._client() as client:
             for known in [*self._stage.logs.values()]:
                 state = await self._revive(client, known)
+                if self._stage.plan.impatient_nodes:
+                    await self._await_close(client, state)
                 await self._last_writer(client, state)
                 if self._stage.plan.late_trim and self._stage.plan.trims == "free":
                     await self._trim(client, state)
@@ -86,6 +89,23 @@ class Judge:
         made = await client.create_log(state.name, exist_ok=True, **self._stage.plan.options)
         self._stage.renew(state.name, made.log_id)
         return self._stage.logs[state.name]
+
+    async def _await_close(self, client: Client, state: LogState) -> None:
+        """The nodes close the segment of a writer that has died or sleeps, without a successor."""
+        world = self._world
+        until_s = world.loop.time() + CLOSE_S
+        while True:
+            manifest = await client.environment.catalog.read(state.name)
+            segment = manifest.open_segment
+            if segment is None or segment.epoch != manifest.epoch:
+                return
+            is_due = manifest.options.segment_max_age_s == 1
+            if not is_due or not world.witness.nodes.awaits_close(manifest.log_id, segment):
+                return
+            if world.loop.time() > until_s:
+                world.fail("L58", f"{state.name}: segment {segment.id} stays open")
+                return
+            await asyncio.sleep(1.0)
 
     async def _last_writer(self, client: Client, state: LogState) -> None:
         log = await client.open_log(state.name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from woodpecker.core import fence_walk, hedging, indexing, lone_append, retention
+from woodpecker.core import fence_walk, hedging, indexing, lone_append, retention, silent_writers
 from woodpecker.metadata import history
 from woodpecker.segments.object.writer import ObjectSegmentWriter
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
@@ -29,6 +29,13 @@ SMALL_BLOCKS = (
 )
 # Appends then skip the queue after any lone block, however slow the simulated store is.
 LONE = ((lone_append, "STREAK_BLOCKS", 1), (lone_append, "QUICK_MS", 1e9))
+# Nodes then stand in for writers that are merely slow, and so race with them.
+IMPATIENT_NODES = (
+    (silent_writers, "QUIET_MS", 200.0),
+    (silent_writers, "LONG_QUIET_MS", 500.0),
+    (silent_writers, "OVERDUE_MS", 50.0),
+    (silent_writers, "TURN_MS", 20.0),
+)
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,10 +13,12 @@ from woodpecker.codec.messages import (
     Appended,
     Blocks,
     Fence,
+    ListSegments,
     Read,
     Repair,
     Reply,
     Request,
+    Status,
     Stored,
     Voted,
 )
@@ -29,7 +32,8 @@ class _Copy:
 
     Attributes:
         stored: the last block that it has reported as stored, to the writer or to a recovery.
-        acknowledged: the last block that it has acknowledged to the writer.
+        acknowledged: the last block that it has acknowledged to the writer, or listed as synced
+            before any fence.
         fencing: for each fence that has no response yet, the process that received it.
     """
 
@@ -61,6 +65,8 @@ class NodeWitness:
 
     def on_reply(self, process: str, request: Request, reply: Reply) -> None:
         """Check a response of a node's process."""
+        if isinstance(request, ListSegments) and isinstance(reply, Status):
+            self._listed(process, reply)
         if not isinstance(request, Append | Repair | Fence | Read):
             return
         copy, key = self._copy(process, request), (request.target.log_id, request.target.segment_id)
@@ -85,6 +91,17 @@ class NodeWitness:
             segment = self._segments.get(key)
             if segment and segment.end is None and reply.last > self._confirmed(key[0], segment):
                 self._fail("I5", f"{where}: block {reply.last} was shown before it was confirmed")
+
+    def _listed(self, process: str, reply: Status) -> None:
+        """Count a block that was synced, although a crash kept the node from acknowledging it."""
+        for row in json.loads(reply.text):
+            copy = self._copies[row["log_id"], row["segment_id"]].get(process.partition(".")[0])
+            if copy is not None and row["fence"] is None:
+                copy.acknowledged = max(copy.acknowledged, row["synced"])
+
+    def awaits_close(self, log_id: str, segment: Segment) -> bool:
+        """Whether a quorum of the nodes has a block of this open segment."""
+        return segment.ensemble is not None and self._confirmed(log_id, segment) != NO_BLOCK
 
     def after_put(self, before: Manifest | None, after: Manifest) -> None:
         """Check the end that a new manifest gives to the segment that was open."""

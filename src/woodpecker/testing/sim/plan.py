@@ -63,6 +63,7 @@ class Plan:
             Their successors wait for that node.
         pace_ms, care_ms: pauses between calls of a writer's task and between the acts of a carer.
         nodes, node_strikes, node_down_s, disk_bytes, node_queue_bytes, net_ms, sync_ms: of kind quorum.
+        impatient_nodes: nodes take a writer for silent after a fraction of a second.
         long_stop_s: how long a process is stopped that others take for dead.
         trims: "no", "hold" (cursors hold them), "free". With ``ends``, ``deletes``, ``alters`` logs
         are ended, deleted and made anew, altered. late_sleepers: some who were stopped wake only when
@@ -105,6 +106,7 @@ class Plan:
     late_sleepers: bool = False
     late_trim: bool = False
     nodes: int = 0
+    impatient_nodes: bool = False
     node_strikes: tuple[Fault, ...] = ()
     disk_bytes: int = 256 << 20
     node_down_s: tuple[float, ...] = DOWN_S
@@ -142,7 +144,15 @@ def draw(seed: int, kind: str = "any") -> Plan:
         theme(plan, rng)
     if rng.random() < (0.04 if theme else 0.2):
         _lone(plan, rng)
+    if plan.nodes and turn % 4 == 1:
+        _impatient_nodes(plan)
     return plan
+
+
+def _impatient_nodes(plan: Plan) -> None:
+    """Let nodes close the segments of writers that are stopped, cut off or dead."""
+    plan.impatient_nodes = True
+    plan.options["segment_max_age_s"] = 1
 
 
 def _lone(plan: Plan, rng: random.Random) -> None:

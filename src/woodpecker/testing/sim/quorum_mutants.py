@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import structs
 
 from woodpecker.codec.journal import Kind
-from woodpecker.core import node_disk, quorum_append, replica
+from woodpecker.core import node_disk, quorum_append, replica, silent_writers
 from woodpecker.core import quorum_recovery as recovery_rules
 from woodpecker.core.quorum_recovery import Decided
 from woodpecker.core.replica import Decision, Replica, ReplicaVerdict, Tip, Vote
@@ -119,6 +119,16 @@ def reader_past_the_lac() -> Patches:
         return copy.synced if limit is None else min(limit, copy.synced)
 
     return [(reading, "readable", readable)]
+
+
+@mutant("nodes advance the LAC only to a block that A of them have", "quorum")
+def nodes_confirm_one_copy() -> Patches:
+    return [(silent_writers, "confirmed", lambda synced, acks: max(synced, default=-1))]
+
+
+@mutant("nodes close the segment of a writer that stays silent", "quorum")
+def nodes_never_close() -> Patches:
+    return [(silent_writers, "close_in_ms", lambda *_, **__: 1e9)]
 
 
 # --- writers -------------------------------------------------------------------------------------------

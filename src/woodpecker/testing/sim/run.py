@@ -62,6 +62,7 @@ def run_seed(
         limits.changed(limits.TINY, when=plan.tiny),
         limits.changed(limits.SMALL_BLOCKS, when=plan.small_blocks),
         limits.changed(limits.LONE, when=plan.lone),
+        limits.changed(limits.IMPATIENT_NODES, when=plan.impatient_nodes),
     ):
         trace = None if write is None else Trace(loop.time, write)
         world = World(loop, seed, trace)

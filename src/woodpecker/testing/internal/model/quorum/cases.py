@@ -8,7 +8,7 @@ from functools import partial
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.quorum import mutants as without
 from woodpecker.testing.internal.model.quorum.model import QuorumModel, is_closed
-from woodpecker.testing.internal.model.quorum.rules import RULES, Setup
+from woodpecker.testing.internal.model.quorum.rules import ITSELF, REPLICA, RULES, Setup
 
 
 def _world(setup: Setup, *, is_large: bool = False, must_close: bool = False) -> cases.World:
@@ -27,6 +27,8 @@ def _stuck(name: str, setup: Setup) -> cases.Mutant:
 
 
 TWO_OF_TWO = Setup(members=2, acks=2, damages=1, uploads=True)
+SILENT = Setup(blocks=1, takers=1, closers=(REPLICA,))
+BOTH_CLOSE = Setup(blocks=1, takers=2, closers=(REPLICA, ITSELF))
 
 WORLDS = (
     _world(Setup(blocks=2, takers=1, closes=True, drops=True, damages=1)),
@@ -50,6 +52,14 @@ WORLDS = (
         must_close=True,
     ),
     _world(replace(TWO_OF_TWO, blocks=1, takers=1), must_close=True),
+    _world(Setup(blocks=1, takers=2, asks=True)),
+    _world(Setup(blocks=1, takers=1, asks=True, splits=True, closes=True)),
+    _world(replace(SILENT, blocks=2, asks=True, closes=True), is_large=True),
+    _world(replace(SILENT, asks=True, drops=True, damages=1), must_close=True),
+    _world(replace(SILENT, takers=2, closes=True)),
+    _world(replace(SILENT, old_writer=True, asks=True)),
+    _world(BOTH_CLOSE),
+    _world(replace(BOTH_CLOSE, blocks=2, asks=True, drops=True, damages=1), is_large=True),
     _world(Setup(blocks=2, takers=2, damages=1), is_large=True),
     _world(
         Setup(blocks=2, takers=2, damages=1, closes=True, uploads=True, drops=True), is_large=True
@@ -195,6 +205,28 @@ MUTANTS = (
         step=without.counts_the_lost,
     ),
     _mutant("a short copy is sealed", LIFE, may_seal=lambda held, _: held >= 0),
+    _mutant(
+        "replicas count fenced copies for the LAC",
+        replace(RACE, asks=True),
+        confirmed_by=without.counts_the_fenced,
+    ),
+    _mutant(
+        "replicas advance the LAC to what one of them has",
+        replace(ONE, asks=True),
+        confirmed_by=without.trusts_one_report,
+    ),
+    _mutant("a replica takes the log from a silent writer", SILENT, keeps_owner=False),
+    _mutant(
+        "a replica closes the segment of an older writer",
+        replace(SILENT, old_writer=True),
+        may_close_for=lambda _: True,
+    ),
+    _mutant("a writer ends when a replica has closed", SILENT, step=without.ends_when_closed),
+    _mutant(
+        "a writer keeps its own end although a replica closed first",
+        BOTH_CLOSE,
+        writers_end=lambda own, _: own,
+    ),
 )
 
 QUORUM = cases.Part(name="quorum", worlds=WORLDS, mutants=MUTANTS)

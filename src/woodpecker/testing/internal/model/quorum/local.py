@@ -90,6 +90,10 @@ class LocalMoves:
                     world._replace(takers=tuple(takers), uploaded=uploaded),
                     member,
                 )
+        if self._setup.asks:
+            report = nodes.report(node)
+            if self._rules.confirmed_by(1, {0: report}) != NO_BLOCK:
+                yield ("report", report.synced), world, member._replace(report=report)
         if self._setup.reads:
             shown = max(world.shown, nodes.shows(node, world.lac))
             yield ("read", shown), world._replace(shown=shown), member

@@ -18,11 +18,12 @@ from woodpecker.core.commands import (
 from woodpecker.core.ids import NO_BLOCK, ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import End, Ensemble, Manifest, Member, Options, Sealed, Segment
 from woodpecker.core.register import EMPTY_REGISTER
+from woodpecker.core.silent_writers import announcing
 from woodpecker.core.transitions import apply, check
 from woodpecker.testing.internal.model.quorum.node import OLD, TARGET, digest
 
 LOG = TARGET.log_id
-WRITER = Ownership(log_id=LOG, epoch=TARGET.epoch, token="writer")
+WRITER = Ownership(log_id=LOG, epoch=TARGET.epoch, token=announcing("0" * 32))
 
 
 class Fate(NamedTuple):
@@ -53,6 +54,7 @@ class Manifests:
             prev_digest=ZERO_DIGEST,
             ensemble=ensemble,
         )
+        self.segment = segment
         self._known: list[Manifest] = []
         manifest = None
         for command in (
@@ -85,6 +87,7 @@ class Manifests:
             last_timestamp_us=0,
             now_ms=0,
             register=EMPTY_REGISTER,
+            may_be_closed=owner == WRITER,
         )
         return self._after(number, command)
 

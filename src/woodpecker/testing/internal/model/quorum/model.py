@@ -5,12 +5,13 @@ sent once may arrive at any later time, repeatedly or never: the writer's blocks
 acknowledgements, fences, repairs and the CAS of a live close. A slow, stopped or dead process
 simply makes no move. A response that stays true (a vote, FENCED, GONE) is evaluated when the
 requester receives it. Only one takeover can own the log, but those that were overtaken keep
-running.
+running. A block that one replica passes on to another [L57] is one of the writer's late requests.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from functools import cache
 
 from woodpecker.core.ids import NO_BLOCK
@@ -18,9 +19,16 @@ from woodpecker.core.quorum_recovery import Contradiction, Decided
 from woodpecker.core.replica import Vote
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.model.quorum.local import LocalMoves
-from woodpecker.testing.internal.model.quorum.manifest import Fate, Manifests
+from woodpecker.testing.internal.model.quorum.manifest import WRITER, Fate, Manifests
 from woodpecker.testing.internal.model.quorum.node import Node, tip
-from woodpecker.testing.internal.model.quorum.rules import RULES, Rules, Setup
+from woodpecker.testing.internal.model.quorum.rules import (
+    ITSELF,
+    REPLICA,
+    RIVAL,
+    RULES,
+    Rules,
+    Setup,
+)
 from woodpecker.testing.internal.model.quorum.state import (
     ASKING,
     DECIDED,
@@ -110,6 +118,8 @@ class QuorumModel:
             yield from self._taker(code, members, taker)
         if self._rules.reader_counts_copies:
             yield from self._counting(code, members)
+        if self._setup.asks:
+            yield from self._advancing(code, members)
 
     def fate(self, state: Code) -> Fate:
         """What the manifest says of the segment."""
@@ -130,13 +140,12 @@ class QuorumModel:
 
     def _takers_alone(self, world: World) -> Iterator[tuple[Move, World]]:
         fate = self._manifests.fate(world.manifest)
-        for index, taker in enumerate(world.takers):
-            if taker.phase == IDLE:  # they are alike: let them begin in order
-                manifest = self._manifests.take(world.manifest, f"t{index}")
-                if fate.end is None and manifest is not None:
-                    begun = world._replace(manifest=manifest)
-                    yield ("take", index), _with_taker(begun, index, Taker(phase=ASKING))
-                break
+        idle = [index for index, taker in enumerate(world.takers) if taker.phase == IDLE]
+        # Takers of one kind are alike, so they begin in order.
+        for index in sorted({self._setup.closer(i): i for i in reversed(idle)}.values()):
+            if fate.end is None and (begun := self._begun(world, index)) is not None:
+                move = ("take" if self._raises_epoch(index) else "recover", index)
+                yield move, _with_taker(begun, index, Taker(phase=ASKING))
         if fate.end is not None and fate.state == "closed" and self._setup.drops:
             for uploaded in sorted(world.uploaded):
                 if self._rules.adopts(uploaded, fate.end):
@@ -146,6 +155,25 @@ class QuorumModel:
                         ("adopt", uploaded),
                         world._replace(manifest=manifest, object_end=uploaded),
                     )
+
+    def _begun(self, world: World, index: int) -> World | None:
+        """The world once a taker has begun, or None if it may not."""
+        closer, segment = self._setup.closer(index), self._manifests.segment
+        if self._setup.old_writer:
+            segment = replace(segment, token="0" * 32)
+        if closer == REPLICA and not self._rules.may_close_for(segment):
+            return None
+        if closer == ITSELF:
+            is_busy = not world.has_ended and world.closing is None
+            return world._replace(has_ended=True) if is_busy else None
+        if not self._raises_epoch(index):
+            return world
+        manifest = self._manifests.take(world.manifest, f"t{index}")
+        return None if manifest is None else world._replace(manifest=manifest)
+
+    def _raises_epoch(self, index: int) -> bool:
+        closer = self._setup.closer(index)
+        return closer == RIVAL or (closer == REPLICA and not self._rules.keeps_owner)
 
     # --- the writer, which counts members ---
 
@@ -191,10 +219,17 @@ class QuorumModel:
         decision = Decided(tip=tip(taker.end), holders=holders)
         if taker.is_uploaded or self._rules.is_safe(self._setup.acks, decision, 0):
             owner = self._manifests.as_taker(world.manifest, f"t{index}")
+            owner = owner if self._raises_epoch(index) else WRITER
             manifest = self._manifests.close(world.manifest, owner, taker.end)
             closed = world if manifest is None else world._replace(manifest=manifest)
+            if manifest is not None and self._setup.closer(index) == ITSELF:
+                # It acknowledges the blocks up to the end, and writes the others again.
+                recorded = self._manifests.fate(manifest).end
+                assert recorded is not None
+                end = self._rules.writers_end(taker.end, recorded)
+                closed = closed._replace(lac=max(closed.lac, end), not_written=end + 1)
             done = _with_taker(closed, index, Taker(phase=DONE))
-            move = ("refused" if manifest is None else "close", index, taker.end)
+            move = ("refused" if manifest in (None, world.manifest) else "close", index, taker.end)
             yield move, self._recast(done, members, index, (None,) * len(members))
 
     def _decide(
@@ -237,9 +272,21 @@ class QuorumModel:
         if held > world.shown:
             yield ("count", held), (self._worlds.code(world._replace(shown=held)), *members)
 
+    def _advancing(self, code: int, members: Code) -> Iterator[tuple[Move, Code]]:
+        """A replica advances the LAC from reports of any age, and readers see that much."""
+        world, values = self._worlds.values[code], self._members.values
+        reports = {i: r for i, member in enumerate(members) if (r := values[member].report)}
+        lac = self._rules.confirmed_by(self._setup.acks, reports)
+        if lac > world.shown:
+            yield ("advance", lac), (self._worlds.code(world._replace(shown=lac)), *members)
+
     def _find_needs(self, code: int) -> tuple[str | None, int]:
         """(the rule that is broken whatever the members hold, the last block that they must hold)."""
         world = self._worlds.values[code]
+        rivals = (t for i, t in enumerate(world.takers) if self._setup.closer(i) == RIVAL)
+        is_owner = self._manifests.fate(world.manifest).owner == WRITER.token
+        if not is_owner and all(rival.phase == IDLE for rival in rivals):
+            return "the writer has lost its log, although nobody else has opened it", NO_BLOCK
         end = self._manifests.fate(world.manifest).end
         needed = max(world.lac, world.shown, NO_BLOCK if end is None else end)
         if end is None:

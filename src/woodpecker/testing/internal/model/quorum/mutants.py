@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from woodpecker.core import quorum_append as append
 from woodpecker.core import quorum_recovery as recovery
 from woodpecker.core import replica as node
+from woodpecker.core import silent_writers
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.quorum_append import Effect, Event, Fail, Pipeline
 from woodpecker.core.quorum_recovery import Decided, Undecided
@@ -23,6 +24,7 @@ from woodpecker.core.replica import (
     Tip,
     Vote,
 )
+from woodpecker.core.silent_writers import Report
 from woodpecker.testing.internal.model.quorum.node import tip
 
 Votes = Mapping[int, Vote]
@@ -141,7 +143,25 @@ def shows_all(copy: Replica, limit: int | None) -> int:
     return copy.synced if limit is None else min(limit, copy.synced)
 
 
+def counts_the_fenced(acks: int, reports: Mapping[int, Report]) -> int:
+    """What a fenced replica holds counts for the LAC."""
+    unfenced = {index: replace(report, is_fenced=False) for index, report in reports.items()}
+    return silent_writers.confirmed_by(acks, unfenced)
+
+
+def trusts_one_report(_acks: int, reports: Mapping[int, Report]) -> int:
+    """The LAC is advanced to the last block of any replica."""
+    return silent_writers.confirmed_by(1, reports)
+
+
 # --- the writer ---
+
+
+def ends_when_closed(pipeline: Pipeline, event: Event) -> tuple[Pipeline, tuple[Effect, ...]]:
+    """The writer takes a closed segment for a takeover."""
+    if isinstance(event, append.Judged) and event.end_block is not None:
+        event = replace(event, mine=False)
+    return append.step(pipeline, event)
 
 
 def counts_one_less(pipeline: Pipeline, event: Event) -> tuple[Pipeline, tuple[Effect, ...]]:

@@ -26,6 +26,7 @@ from woodpecker.core.replica import (
     on_lac,
     on_synced,
 )
+from woodpecker.core.silent_writers import Report
 from woodpecker.testing.internal.model.quorum.rules import Rules
 
 # Incarnation in the manifest; of a node after its disk was lost or cut.
@@ -232,6 +233,14 @@ class Nodes:
         ):
             return None
         return self._rules.vote(node.me, on_lac(copy, lac))
+
+    def report(self, node: Node) -> Report:
+        """The answer to a question that does not fence."""
+        copy, is_same_disk = node.copy, node.me.incarnation == TARGET.incarnation
+        if copy is None:
+            return Report(is_fenced=node.floor > TARGET.segment_id, is_complete=is_same_disk)
+        is_complete = is_same_disk and not copy.is_unsure
+        return Report(synced=copy.synced, is_fenced=copy.fence is not None, is_complete=is_complete)
 
     def has_stored(self, node: Node, end: int) -> bool:
         """Whether a recoverer that repairs hears that all up to ``end`` is on this disk."""

@@ -9,10 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from woodpecker.core import quorum_append, quorum_recovery, replica
+from woodpecker.core import quorum_append, quorum_recovery, replica, silent_writers
+from woodpecker.core.manifest import Segment
 from woodpecker.core.quorum_append import Effect, Event, Pipeline
 from woodpecker.core.quorum_recovery import Decided, Undecided
 from woodpecker.core.replica import BlockIn, Decision, FenceMark, Identity, Replica, Target, Vote
+from woodpecker.core.silent_writers import Report
+
+# Who ends the segment by a recovery: a new writer, one of the replicas, or the segment's writer.
+RIVAL, REPLICA, ITSELF = "rival", "replica", "writer"
 
 
 def _drained(pipeline: Pipeline) -> int | None:
@@ -46,7 +51,13 @@ class Rules:
         quorum_recovery.to_repair
     )
     is_safe: Callable[[int, Decided, int], bool] = quorum_recovery.is_safe
+    # core/silent_writers.py
+    confirmed_by: Callable[[int, Mapping[int, Report]], int] = silent_writers.confirmed_by
+    may_close_for: Callable[[Segment], bool] = silent_writers.may_close_for
 
+    # habits when replicas close: the epoch stays, and the writer prefers the recorded end to its own
+    keeps_owner: bool = True
+    writers_end: Callable[[int, int], int] = lambda _own, recorded: recorded
     # habits of the node: a repeated block is answered at once if it is on the disk, else with its sync
     answers_repeated: Callable[[Replica, int], bool] = lambda copy, number: number <= copy.synced
     acks_before_sync: bool = False
@@ -92,16 +103,25 @@ class Setup:
     tells: bool = False  # members have heard of the newest LAC whenever they vote
     strays: int = 0  # members that somebody fences by hand, without a take-over
     checks_copies: bool = False  # A copies of what is acknowledged, none on a disk known to be lost
+    asks: bool = False  # replicas ask each other, and advance the LAC
+    closers: tuple[str, ...] = ()  # who the first takers are; the others are rivals
+    old_writer: bool = False  # the writer ends when its segment is closed, and announces nothing
+
+    def closer(self, taker: int) -> str:
+        """Who this taker is."""
+        return self.closers[taker] if taker < len(self.closers) else RIVAL
 
     def __str__(self) -> str:
         words = {"closes": "live close", "splits": "crashes", "drops": "sealing and floor",
-                 "uploads": "upload before the CAS", "reads": "readers", "tells": "LAC known"}  # fmt: skip
+                 "uploads": "upload before the CAS", "reads": "readers", "tells": "LAC known",
+                 "asks": "replicas ask each other", "old_writer": "writer of 0.5.0"}  # fmt: skip
         damages = {"loses_disks": "lost", "cuts_tails": "cut", "rots": "rotten"}
         kinds = [word for name, word in damages.items() if getattr(self, name)]
         parts = [
             f"{self.members}/{self.acks} W{self.blocks}",
             f"{self.takers} taker{'s' if self.takers != 1 else ''}",
             *[word for name, word in words.items() if getattr(self, name)],
+            *[f"recovery by the {closer}" for closer in self.closers],
             *([f"{self.damages} disk {' or '.join(kinds)}"] if self.damages else []),
             *([f"{self.strays} fenced by hand"] if self.strays else []),
             *(["A copies known at each acknowledgement"] if self.checks_copies else []),

@@ -6,6 +6,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.replica import Vote
+from woodpecker.core.silent_writers import Report
 from woodpecker.testing.internal.model.quorum.node import Node
 
 T = TypeVar("T")
@@ -50,6 +51,7 @@ class Member(NamedTuple):
     told: int = NO_BLOCK  # highest block in any acknowledgement that it sent to the writer
     acked: int = NO_BLOCK  # of those that arrived
     is_lost: bool = False  # to the writer
+    report: Report | None = None  # its last answer to another replica, if that counts
 
     def with_role(self, taker: int, role: Role) -> Member:
         """The member as one taker sees it now."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from woodpecker.core.ids import NO_BLOCK
+from woodpecker.core.ids import NO_BLOCK, State
 from woodpecker.core.quorum_append import (
     Acked,
     Event,
@@ -105,6 +105,9 @@ class WriterMoves:
             if isinstance(effect, Judge):  # the manifest is read, linearizably, after the answer
                 pipeline, effects = self._rules.step(pipeline, self._judged(world, effect.member))
         self._check_known_copies(world, links, event, pipeline)
+        is_owner = self._manifests.fate(world.manifest).owner == WRITER.token
+        if is_owner and any(isinstance(e, Fail) and e.fenced for e in effects):
+            raise Broken("the writer ends as fenced, although it still owns the log", move=move)
         known = [e.not_written_from for e in effects if isinstance(e, Fail)]
         after = world._replace(lac=pipeline.lac, has_ended=pipeline.has_ended)
         if known and known[0] is not None:
@@ -130,6 +133,8 @@ class WriterMoves:
     def _judged(self, world: World, member: int) -> Judged:
         fate = self._manifests.fate(world.manifest)
         mine = fate.owner == WRITER.token
+        if self._setup.old_writer:
+            mine = mine and fate.state is State.OPEN
         end = fate.end if fate.state is not None else None
         return Judged(member=member, state=fate.state, mine=mine, end_block=end)
 

@@ -244,6 +244,9 @@ class SegmentModel(Model[World]):
                     is_chosen=False, is_stuck=False,
                 )  # fmt: skip
                 yield "the CAS is answered", self._after(after, Signal.CLOSED)
+                if is_open:
+                    late = after._replace(size=NONE)
+                    yield "the replicas were first", self._after(late, Signal.NOT_ROLLED)
                 if self.may_fail:
                     yield "the CAS has no answer", self._fail(at._replace(doing=None))
 

@@ -1,0 +1,105 @@
+"""Asks the replicas of an open segment about their copies, without fencing them.
+
+The questions are those of a listing, which nodes of older versions answer too.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from woodpecker.codec.messages import Advance, Append, ListSegments, Status
+from woodpecker.core import silent_writers as rules
+from woodpecker.core.replica import Target
+from woodpecker.core.silent_writers import Report
+from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.runtime.waves import together
+from woodpecker.segments.quorum.copies import Copies
+from woodpecker.segments.quorum.links import Peer
+
+REPORT_MS = 2_000
+PASS_ON_BYTES = 256 << 10  # per request, as a node does this for many segments at once
+
+
+class _Row(msgspec.Struct, frozen=True):
+    """One row of the response to ``ListSegments``."""
+
+    log_id: str
+    segment_id: int
+    epoch: int
+    incarnation: str
+    synced: int
+    lac: int
+    end: int | None
+    fence: dict[str, object] | None
+    is_unsure: bool
+
+
+async def report_of(peer: Peer, target: Target) -> Report | None:
+    """Ask one replica about its copy. Return None if it gives no valid answer in time."""
+    request = ListSegments(target.log_id, target.segment_id, 1, one_log=True)
+    try:
+        # The incarnation must be that of the very connection on which the answer arrives.
+        link = await peer.reach()
+        reply = (await link.send(request, timeout_ms=REPORT_MS)).message
+        if not isinstance(reply, Status):
+            return None
+        rows = msgspec.json.decode(reply.text, type=list[_Row])
+    except (WoodpeckerError, msgspec.DecodeError):
+        return None
+    is_same_disk = link.welcome.incarnation == target.incarnation
+    if not rows or (rows[0].log_id, rows[0].segment_id) != (target.log_id, target.segment_id):
+        return Report(is_fenced=reply.floor > target.segment_id, is_complete=is_same_disk)
+    row = rows[0]
+    if (row.epoch, row.incarnation) != (target.epoch, target.incarnation):
+        return Report(is_complete=False)
+    return Report(
+        synced=row.synced,
+        lac=row.lac,
+        is_fenced=row.fence is not None or row.end is not None,
+        is_complete=is_same_disk and not row.is_unsure,
+    )
+
+
+async def confirm_stored(copies: Copies) -> bool:
+    """Advance the LAC in place of a silent writer, and pass its blocks on [L56] [L57].
+
+    Returns whether all replicas that still exist have answered, and nothing was left to do.
+    """
+    indexes = range(len(copies.peers))
+    answers = await together(lambda i: report_of(copies.peers[i], copies.targets[i]), indexes)
+    reports = {index: report for index, report in enumerate(answers) if report is not None}
+    has_told = _tell(copies, reports)
+    if lagging := rules.lagging(reports):
+        await together(partial(_pass_on, copies, reports), lagging)
+        _tell(copies, reports)
+    is_heard = all(index in reports or copies.peers[index].is_gone for index in indexes)
+    return is_heard and not has_told and not lagging
+
+
+def _tell(copies: Copies, reports: dict[int, Report]) -> bool:
+    """Send the LAC to the replicas that would show more with it. Return whether there were any."""
+    lac = rules.confirmed_by(copies.ensemble.acks, reports)
+    behind = [index for index, report in reports.items() if report.lac < min(lac, report.synced)]
+    for index in behind:
+        if (link := copies.peers[index].link) is not None:
+            link.post(Advance(target=copies.targets[index], lac=lac))
+            reports[index] = replace(reports[index], lac=lac)
+    return bool(behind)
+
+
+async def _pass_on(copies: Copies, reports: dict[int, Report], index: int) -> None:
+    """Send one replica the blocks that it lacks, from any replica that can read them."""
+    request = Append(target=copies.targets[index], name=copies.ref.name)
+    for source in sorted(reports, key=lambda other: -reports[other].synced):
+        last = reports[source].synced
+        with suppress(WoodpeckerError):
+            while (first := reports[index].synced + 1) <= last:
+                blocks = await copies.read(source, first, limit=last, max_bytes=PASS_ON_BYTES)
+                if not blocks:
+                    raise Unavailable(f"{copies}: {copies.peers[source]} lacks block {first}")
+                await together(lambda block: copies.ask(index, request, block.buffer), blocks)
+                reports[index] = replace(reports[index], synced=blocks[-1].header.number)
