@@ -51,7 +51,8 @@ from woodpecker.client import objects as objects_module
 from woodpecker.client import writer as writer_module
 from woodpecker.client.batch import Batch
 from woodpecker.client.entry import Entry, HeaderInput
-from woodpecker.client.replica import Apply, ReplicaOptions, UseFile
+from woodpecker.client.replica import Apply, ReplicaOptions
+from woodpecker.client.replica_base import UseFile
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.portal import Portal

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from functools import partial
-from typing import IO, TypeVar
+from typing import IO, Any, TypeVar
 
 from woodpecker.blocking.facade import Handle, Shown, mirror
 from woodpecker.client import replica
-from woodpecker.client.batch import Batch
-from woodpecker.client.replica import Apply, UseFile
+from woodpecker.client.replica_base import StateFunctions, UseFile
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.portal import Portal
 from woodpecker.runtime.threads import Threads
@@ -23,10 +22,12 @@ T = TypeVar("T")
 _running = ContextVar["FunctionsInThread | None"]("the replica that owns this thread", default=None)
 
 
-class FunctionsInThread(replica.StateFunctions):
+class FunctionsInThread(StateFunctions):
     """Keeps slow functions from delaying the client's appends and heartbeats."""
 
-    def __init__(self, apply: Apply, save: UseFile | None, load: UseFile | None) -> None:
+    def __init__(
+        self, apply: Callable[[Any], object], save: UseFile | None, load: UseFile | None
+    ) -> None:
         super().__init__(apply, save, load)
         # One thread keeps the calls in order, even if the caller of one has been interrupted.
         self._thread = Threads("woodpecker-replica", 1)
@@ -36,9 +37,9 @@ class FunctionsInThread(replica.StateFunctions):
     def is_caller(self) -> bool:
         return _running.get() is self
 
-    async def apply_all(self, batch: Batch) -> None:
+    async def apply_all(self, items: Iterable[object]) -> None:
         try:
-            await self._thread.run(partial(self._apply_all, batch))
+            await self._thread.run(partial(self._apply_all, items))
         except asyncio.CancelledError:
             # The replica is closing, and must not change the state after that.
             self._is_stopped = True
@@ -57,12 +58,12 @@ class FunctionsInThread(replica.StateFunctions):
         _running.set(self)
         return _call(function, file)
 
-    def _apply_all(self, batch: Batch) -> None:
+    def _apply_all(self, items: Iterable[object]) -> None:
         _running.set(self)
-        for entry in batch:
+        for item in items:
             if self._is_stopped:
                 return
-            _call(self.apply, entry)
+            _call(self.apply, item)
 
 
 def _call(function: Callable[[T], object], argument: T) -> object:

@@ -16,12 +16,14 @@ from woodpecker.arrow import (
 )
 from woodpecker.client import export as export_module
 from woodpecker.client import holds, reader, retention, salvage, takeover, verify
+from woodpecker.client.channel_snapshots import SnapshotLog
 from woodpecker.client.cursor import Cursor, find_cursor, list_cursors, open_cursor
 from woodpecker.client.describe import Description, describe
 from woodpecker.client.environment import Environment
 from woodpecker.client.heartbeats import HeartbeatSender
 from woodpecker.client.objects import LogObjects
-from woodpecker.client.replica import Apply, Replica, ReplicaOptions, StateFunctions, UseFile
+from woodpecker.client.replica import Apply, Replica, ReplicaOptions
+from woodpecker.client.replica_base import StateFunctions, UseFile
 from woodpecker.client.standby import open_when_free
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
@@ -490,3 +492,8 @@ class Log:
 def replica_of(log: Log, functions: StateFunctions, options: ReplicaOptions) -> Replica:
     """Return a replica that is not open yet. The blocking API brings its own ``functions``."""
     return Replica(log._env, log.name, log.log_id, functions, options)  # noqa: SLF001  its own module
+
+
+def snapshot_log_of(log: Log) -> SnapshotLog:
+    """Return a log as the place for the snapshots of channels' replicas."""
+    return SnapshotLog(log._env, log.name, log.log_id)  # noqa: SLF001  its own module

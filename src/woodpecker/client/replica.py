@@ -3,80 +3,31 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import IO, Self
+from typing import Self
 
 from woodpecker.client import reader
-from woodpecker.client.batch import Batch
 from woodpecker.client.entry import Entry
 from woodpecker.client.environment import Environment
+from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_counts, why_no_writing
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.client.snapshots import SnapshotFile, SnapshotStore
 from woodpecker.core import snapshots
 from woodpecker.core.reading import check_pause
 from woodpecker.errors import (
-    Closed,
-    Conflict,
     InvalidRequest,
     LogEnded,
-    OutcomeUnknown,
     OutOfRange,
     Unavailable,
-    WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.observability.visible import log_visibly
-from woodpecker.runtime.tasks import cancel_and_wait
 
 # An entry from a writer in this process, or from one that can wake its readers, comes sooner.
 HURRY_AFTER_S = 0.02
 
 Apply = Callable[[Entry], object]
-UseFile = Callable[[IO[bytes]], object]
-
-_log = logging.getLogger("woodpecker.replica")
-
-
-class StateFunctions:
-    """Calls the user's functions in the event loop, and awaits what they return if it is awaitable."""
-
-    def __init__(self, apply: Apply, save: UseFile | None, load: UseFile | None) -> None:
-        for name, function in (("apply", apply), ("save", save), ("load", load)):
-            if not callable(function) and (function is not None or name == "apply"):
-                raise InvalidRequest(f"{name}= must be a function, not {function!r}")
-            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                raise InvalidRequest(f"{name}= is a generator, whose body would never run")
-        if save is not None and load is None:
-            raise InvalidRequest("save= needs load=, because a snapshot replaces trimmed entries")
-        self.apply, self.save, self.load = apply, save, load
-        self._task: asyncio.Task[object] | None = None
-
-    @property
-    def is_caller(self) -> bool:
-        """Whether the running code was called by one of the functions."""
-        return self._task is asyncio.current_task()
-
-    async def _wait(self, result: Awaitable[object]) -> object:
-        self._task = asyncio.current_task()
-        try:
-            return await result
-        finally:
-            self._task = None
-
-    async def apply_all(self, batch: Batch) -> None:
-        """Apply the entries of a batch in order."""
-        for entry in batch:
-            if (result := self.apply(entry)) is not None and inspect.isawaitable(result):
-                await self._wait(result)
-
-    async def use_file(self, function: UseFile, file: IO[bytes]) -> object:
-        """Call ``save`` or ``load``, and return its result."""
-        result = function(file)
-        return await self._wait(result) if inspect.isawaitable(result) else result
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,14 +41,10 @@ class ReplicaOptions:
 
     def __post_init__(self) -> None:
         check_pause(self.max_pause_ms)
-        every, keep = self.snapshot_every, self.keep_snapshots
-        if every is not None and (type(every) is not int or every < 1):
-            raise InvalidRequest(f"snapshot_every={every!r}: use a number of entries, 1 or more")
-        if type(keep) is not int or not 1 <= keep <= snapshots.MOST_KEPT:
-            raise InvalidRequest(f"keep_snapshots={keep!r}: use 1 to {snapshots.MOST_KEPT}")
+        check_counts(self.snapshot_every, self.keep_snapshots, "entries")
 
 
-class Replica:
+class Replica(BaseReplica):
     """Your state, kept in step with a log, as returned by ``Log.replica``.
 
     It applies new entries in the background until it is closed. It keeps trying while the store is
@@ -115,27 +62,14 @@ class Replica:
         functions: StateFunctions,
         options: ReplicaOptions,
     ) -> None:
+        super().__init__(env.runtime, f"log {log!r}", options.name, functions)
         self._env = env
         self._log = log
         self._log_id = log_id
-        self._functions = functions
         self._options = options
         self._snapshots = SnapshotStore(env, log, log_id, options.name)
         self._next_seq = 0
         self._saved_seq = 0  # automatic snapshots count their entries from here
-        self._moved = asyncio.Event()
-        self._state_lock = asyncio.Lock()  # held while one of the user's functions runs
-        self._saving_lock = asyncio.Lock()
-        self._error: BaseException | None = None
-        self._snapshot_error: Exception | None = None
-        self._has_warned_of_load = False
-        self._is_reported = False
-        self._is_torn = False  # the state may hold a part of a batch or of a snapshot
-        self._has_opened = False
-        self._is_closed = False
-        self._has_log_ended = False
-        self._following: asyncio.Task[None] | None = None
-        self._saving: asyncio.Task[None] | None = None
         if options.snapshot_every is not None:
             self._check_can_save()
 
@@ -146,16 +80,6 @@ class Replica:
     def next_seq(self) -> int:
         """The seq of the next entry to apply. The state contains all earlier entries."""
         return self._next_seq
-
-    @property
-    def ended_by(self) -> BaseException | None:
-        """The error that ended this replica, or None if there has been none."""
-        return self._error
-
-    @property
-    def snapshot_error(self) -> Exception | None:
-        """The error of the last automatic snapshot, or None if a snapshot has succeeded since."""
-        return self._snapshot_error
 
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the entries up to the tail."""
@@ -230,46 +154,15 @@ class Replica:
         self._check_can_save()
         return await self._snapshot(least_entries=1)
 
-    async def close(self) -> None:
-        """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
-        self._check_caller("close")
-        try:
-            if self._saving is not None:
-                await asyncio.gather(self._saving, return_exceptions=True)
-        finally:
-            await self._stop()
-        if self._error is not None and not self._is_reported:
-            self._check()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, kind: object, *exc: object) -> None:
-        await (self.close() if kind is None else self._stop())
-
-    async def _stop(self) -> None:
-        self._is_closed = True
-        self._wake()
-        await cancel_and_wait(self._following, self._saving)
-
     # --- following ---
 
-    async def _run(self) -> None:
-        try:
-            while not await self._follow():
-                await self._load(None)
-            self._has_log_ended = True
-        except Exception as error:  # noqa: BLE001  raised by the next call
-            if not (isinstance(error, Closed) and self._env.is_closed):
-                self._error = error
-                # While it opens, the caller gets the error at once.
-                if self._has_opened and not isinstance(error, WoodpeckerError):
-                    log_visibly(_log, logging.ERROR, f"{self!r} has ended: {error!r}", error)
-                else:
-                    _log.error("%r has ended: %r", self, error)
-        finally:
-            self._is_closed |= not self._has_log_ended
-            self._wake()
+    @property
+    def _is_client_closed(self) -> bool:
+        return self._env.is_closed
+
+    async def _keep_up(self) -> None:
+        while not await self._follow():
+            await self._load(None)
 
     async def _follow(self) -> bool:
         """Apply entries. Return True at the end of the log, and False if it must start again."""
@@ -303,19 +196,6 @@ class Replica:
         finally:
             file.discard()
 
-    async def _call_load(self, file: SnapshotFile) -> None:
-        assert self._functions.load is not None
-        result = await self._functions.use_file(self._functions.load, file)
-        if result is not None and not self._has_warned_of_load:
-            self._has_warned_of_load = True
-            text = (
-                f"log {self._log!r}: load= of replica {self._options.name!r} returned a value of type "
-                f"{type(result).__name__}, which is ignored. It must replace your state itself, "
-                "and return None. Otherwise the state lacks all that the snapshot holds, and the "
-                "next snapshots make that loss permanent"
-            )
-            log_visibly(_log, logging.WARNING, text)
-
     async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
         async with self._state_lock:
             self._is_torn = True
@@ -346,66 +226,26 @@ class Replica:
     async def _reach(self, seq: int) -> None:
         while self._next_seq <= seq:
             self._check()
-            if self._has_log_ended:
+            if self._is_at_end:
                 raise LogEnded(
                     f"log {self._log!r} was ended at seq {self._next_seq}, so seq {seq} never comes"
                 )
             await self._moved.wait()
-
-    def _wake(self) -> None:
-        self._moved.set()
-        self._moved = asyncio.Event()
-
-    def _check(self) -> None:
-        if self._error is not None:
-            self._is_reported = True
-            raise self._error
-        if self._is_closed or self._env.is_closed:
-            raise Closed(f"log {self._log!r}: this replica is closed; open a new one")
-
-    def _check_caller(self, method: str) -> None:
-        if self._functions.is_caller:
-            raise InvalidRequest(
-                f"log {self._log!r}: {method}() waits for the replica's own function that has "
-                "called it: call it from another task or thread, and do not wait for that here"
-            )
 
     # --- saving ---
 
     def _why_no_saving(self) -> str | None:
         if self._functions.save is None:
             return "a replica needs save= and load= to take snapshots"
-        if self._env.read_only:
-            return "this client was opened read_only=True: it cannot save snapshots"
-        if not self._env.has_rights:
-            return f"this client has no access to {self._env.url}, so it cannot save snapshots"
-        return None
-
-    def _check_can_save(self) -> None:
-        if (reason := self._why_no_saving()) is not None:
-            raise InvalidRequest(reason)
+        return why_no_writing(self._env)
 
     def _save_if_due(self) -> None:
         every = self._options.snapshot_every
-        if every is None or self._next_seq - self._saved_seq < every:
-            return
-        if self._saving is None or self._saving.done():
-            name = f"snapshot of log {self._log}"
-            self._saving = self._env.runtime.spawn(self._save_by_itself(every), name)
+        if every is not None and self._next_seq - self._saved_seq >= every:
+            self._start_saving(partial(self._snapshot, least_entries=every))
 
-    async def _save_by_itself(self, every: int) -> None:
-        try:
-            await self._snapshot(least_entries=every)
-        except Exception as error:  # noqa: BLE001  the log still has every entry
-            self._saved_seq = self._next_seq
-            is_repeated, self._snapshot_error = type(error) is type(self._snapshot_error), error
-            text = f"{self!r} could not finish a snapshot, and will try again: {error!r}"
-            if is_repeated or isinstance(error, Unavailable | OutcomeUnknown | Conflict | Closed):
-                _log.warning("%s", text)
-            else:
-                log_visibly(
-                    _log, logging.WARNING, f"{text}; the log grows until one succeeds", error
-                )
+    def _postpone_saving(self) -> None:
+        self._saved_seq = self._next_seq
 
     async def _snapshot(self, *, least_entries: int) -> int:
         async with self._saving_lock:
@@ -428,8 +268,7 @@ class Replica:
         file = SnapshotFile()
         try:
             async with self._state_lock:
-                if self._is_torn:
-                    raise Closed(f"log {self._log!r}: this replica has stopped; open a new one")
+                self._check_whole()
                 seq = self._next_seq
                 await self._functions.use_file(self._functions.save, file)
             await self._snapshots.store(seq, file, self._options.keep_snapshots, damaged)

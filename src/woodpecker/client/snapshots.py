@@ -50,6 +50,32 @@ class SnapshotFile(SpooledTemporaryFile[bytes]):
         super().close()
 
 
+async def upload(
+    env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile
+) -> Snapshot:
+    """Store a file as the parts of a snapshot, a few at a time. Raises: InvalidRequest if it is empty."""
+    objects = LogObjects(env, log, log_id)
+    storage = await objects.current_storage()
+    token, digest, parts = env.runtime.token(), Checksum(), 0
+
+    async def put(numbered: tuple[int, bytes]) -> None:
+        name = snapshots.part_name(replica, seq, token, numbered[0])
+        await objects.put(name, numbered[1], storage=storage)
+
+    file.seek(0)
+    while wave := [data for _ in range(PARTS_AT_ONCE) if (data := file.read(PART_BYTES))]:
+        for data in wave:
+            digest.update(data)
+        await together(put, list(enumerate(wave, parts)))
+        parts += len(wave)
+    if not parts:
+        raise InvalidRequest(
+            f"log {log!r}: save= wrote nothing to the file that it was given, so no "
+            "snapshot was saved; it must write at least one byte, even for an empty state"
+        )
+    return Snapshot(seq=seq, token=token, parts=parts, digest=digest.hex)
+
+
 class SnapshotStore:
     """The snapshots with one name in one log. Every method can raise the errors of the store."""
 
@@ -90,7 +116,8 @@ class SnapshotStore:
         self, seq: int, file: SnapshotFile, keep: int, damaged: Snapshot | None
     ) -> None:
         """Upload a snapshot, and list it unless somebody has listed one as new meanwhile [C252]."""
-        new = await self._upload(seq, file)
+        new = await upload(self._env, self._log, self._log_id, self._name, seq, file)
+        new = replace(new, losses=self._losses or 0)
         losses = (await self._manifest()).losses
 
         def decide(found: records.Cursor | None) -> records.Cursor | None:
@@ -104,29 +131,6 @@ class SnapshotStore:
             return replace(found, position=position, data=records.encode_snapshots(kept))
 
         await cursors_of(self._env).change(self._log_id, self._cursor, decide)
-
-    async def _upload(self, seq: int, file: SnapshotFile) -> Snapshot:
-        manifest = await self._manifest()
-        token, digest, parts = self._env.runtime.token(), Checksum(), 0
-
-        async def put(numbered: tuple[int, bytes]) -> None:
-            name = snapshots.part_name(self._name, seq, token, numbered[0])
-            await self._objects.put(name, numbered[1], storage=manifest.storage)
-
-        file.seek(0)
-        while wave := [data for _ in range(PARTS_AT_ONCE) if (data := file.read(PART_BYTES))]:
-            for data in wave:
-                digest.update(data)
-            await together(put, list(enumerate(wave, parts)))
-            parts += len(wave)
-        if not parts:
-            raise InvalidRequest(
-                f"log {self._log!r}: save= wrote nothing to the file that it was given, so no "
-                "snapshot was saved; it must write at least one byte, even for an empty state"
-            )
-        return Snapshot(
-            seq=seq, token=token, parts=parts, digest=digest.hex, losses=self._losses or 0
-        )
 
     async def clean_up(self) -> Kept:
         """Trim the log, delete the parts that nobody needs [C253], and return the list."""

@@ -20,6 +20,7 @@ from xxhash import xxh3_128_hexdigest
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.envelope import convert, decode, encode, invalid_contents
 from woodpecker.core import manifest
+from woodpecker.core.channel_snapshots import Head, Listing
 from woodpecker.core.manifest import Manifest, PageRef, Segment
 from woodpecker.core.membership import NodeRecord
 from woodpecker.core.node_disk import DiskState
@@ -39,7 +40,7 @@ MAX_CURSOR_DATA_BYTES = 64 << 10
 _FORMATS = {  # the newest that this version reads
     "manifest": 4, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
     "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1, "serial": 1,
-    "pairing": 1,
+    "pairing": 1, "channelsnapshots": 1, "snapshothead": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -152,6 +153,8 @@ class _Snapshots(msgspec.Struct):
 
 
 _SNAPSHOTS = Decoder(_Snapshots)
+_LISTING = Decoder(Listing)
+_HEAD = Decoder(Head)
 
 
 def digest_of(data: Buffer) -> str:
@@ -354,6 +357,26 @@ def encode_snapshots(value: Kept) -> bytes:
 def decode_snapshots(data: Buffer, *, where: str = "snapshots") -> Kept:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("snapshots", data, _SNAPSHOTS, MAX_CURSOR_DATA_BYTES, where).kept
+
+
+def encode_listing(value: Listing) -> bytes:
+    """Encode the list of snapshots of a channel's replica, as the data of a cursor."""
+    return encode("channelsnapshots", msgspec.to_builtins(value), MAX_CURSOR_DATA_BYTES)
+
+
+def decode_listing(data: Buffer, *, where: str = "snapshots") -> Listing:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("channelsnapshots", data, _LISTING, MAX_CURSOR_DATA_BYTES, where)
+
+
+def encode_snapshot_head(value: Head) -> bytes:
+    """Encode the head of a snapshot of a channel's replica. Raises: nothing."""
+    return encode("snapshothead", msgspec.to_builtins(value), MAX_PAGE_BYTES)
+
+
+def decode_snapshot_head(data: Buffer, *, where: str = "snapshot") -> Head:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("snapshothead", data, _HEAD, MAX_PAGE_BYTES, where)
 
 
 def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from woodpecker.errors import (
     Aborted,
     AlreadyExists,
@@ -21,6 +23,7 @@ from woodpecker.errors import (
 from woodpecker.streaming.core.access.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
+_CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 # Somebody else may do it.
 ROUTING = frozenset({ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.NOT_LEADER})
 WAITING = frozenset({ErrorCode.LATER, ErrorCode.UNAVAILABLE})  # the same one may do it later
@@ -81,3 +84,8 @@ def unknown(refusal: Refusal | None, what: str) -> WoodpeckerError:
             f"{what}: {because}; it is not known whether it was written", outcome="unknown"
         )
     return OutcomeUnknown(f"{what}: {because}; it is not known whether it was written")
+
+
+def without_advice(error: OutOfRange) -> str:
+    """Return why a read was refused, without the words around it that are meant for consumers."""
+    return _CONSUMER_WORDS.sub("", str(error))

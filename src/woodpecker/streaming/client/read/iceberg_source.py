@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -15,6 +14,7 @@ from woodpecker.iceberg.core.names import table_of
 from woodpecker.iceberg.core.progress import PartitionPosition, misses_tombstone
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
@@ -23,15 +23,17 @@ from woodpecker.streaming.client.read.arrow_source import ChannelSource, Gathere
 from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.places import parse_start, start_at, stop_at
-from woodpecker.streaming.client.subscriptions.admin import RESET_TRIES, SubscriptionAdmin
+from woodpecker.streaming.client.subscriptions.admin import (
+    RESET_TRIES,
+    SubscriptionAdmin,
+    create_everywhere,
+)
 from woodpecker.streaming.client.subscriptions.partition import EARLIEST
 from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
 
-# What surrounds the reason in the channel's error is meant for consumers.
-_CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 # Only its text tells this refusal of ``core/backup/history.py`` from that of a trim.
 _CUT_OFF = "is not in the part that was kept"
 
@@ -84,17 +86,7 @@ class ChannelTopic:
         return names
 
     async def subscribe(self, subscription: str) -> None:
-        async def create(info: ChannelInfo) -> None:
-            await self._admin(info).state(subscription, create=True)
-
-        first, *others = known = await self._layout.current()
-        # Partition 0 comes last, because added partitions inherit from it [C150].
-        await in_pool(create, others, REFRESHES_AT_ONCE)
-        await create(first)
-        count = len(known)
-        while added := await self._layout.added_beyond(count, subscription):
-            await in_pool(create, added, REFRESHES_AT_ONCE)
-            count += len(added)
+        await create_everywhere(self._layout, self._admin, subscription)
 
     async def hold(
         self, subscription: str, places: Sequence[PartitionPosition], *, may_rewind: bool
@@ -280,7 +272,7 @@ class ChannelTopic:
 def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
     if not isinstance(error, OutOfRange):
         return error
-    reason = _CONSUMER_WORDS.sub("", str(error))
+    reason = without_advice(error)
     if error.earliest is None or error.earliest < 0:
         return OutOfRange(reason)
     return Gap(Kind.RESTORE if _CUT_OFF in str(error) else Kind.TRIM, reason, error.earliest)

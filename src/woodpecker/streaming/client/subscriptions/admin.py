@@ -9,8 +9,10 @@ from contextlib import suppress
 
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.client.queues.state import QueueState, state_of
@@ -327,6 +329,24 @@ class SubscriptionAdmin:
         stop = Stop(form=EndForm.POSITION, value=end.seq, index=end.index)
         asked = Asked(vcid=self._info.vcid, start=start, stop=stop, where=where, ticks=False)
         return BatchConsumption(self._lane, asked, None)
+
+
+async def create_everywhere(
+    layout: Layout, admin_of: Callable[[ChannelInfo], SubscriptionAdmin], name: str
+) -> None:
+    """Create a subscription in each partition that lacks it, without taking it over."""
+
+    async def create(info: ChannelInfo) -> None:
+        await admin_of(info).state(name, create=True)
+
+    first, *others = known = await layout.current()
+    # Partition 0 comes last, because added partitions inherit from it [C150].
+    await in_pool(create, others, REFRESHES_AT_ONCE)
+    await create(first)
+    count = len(known)
+    while added := await layout.added_beyond(count, name):
+        await in_pool(create, added, REFRESHES_AT_ONCE)
+        count += len(added)
 
 
 def _acknowledged(state: CursorState) -> Callable[[Message], bool]:

@@ -1,0 +1,197 @@
+"""Stores the snapshots of channels' replicas in a plain log, by ``core/channel_snapshots.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from woodpecker.client import holds
+from woodpecker.client.cursor import cursors_of, ordinary_cursors
+from woodpecker.client.environment import Environment
+from woodpecker.client.objects import LogObjects
+from woodpecker.client.snapshot_checks import ADVICE, SnapshotId, read_parts
+from woodpecker.client.snapshots import SnapshotFile, upload
+from woodpecker.codec import records
+from woodpecker.core import channel_snapshots, snapshots
+from woodpecker.core.channel_snapshots import Head, Listing, Owner, Place
+from woodpecker.core.service_logs import check_free
+from woodpecker.core.snapshots import Kept, Snapshot
+from woodpecker.core.staleness import StaleMetadata
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.metadata.cursors import StoredCursor
+
+
+def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
+    """Return the lists that some of a log's cursors hold."""
+    found = []
+    for one in cursors:
+        if one.cursor is not None and one.name.startswith(snapshots.CURSOR_PREFIX):
+            # Other data belongs to the log's own replicas, or to a newer version.
+            with suppress(Corrupt, InvalidRequest):
+                found.append(records.decode_listing(one.cursor.data))
+    return found
+
+
+class SnapshotLog:
+    """A log as the place of such snapshots. Every method can raise the errors of the store."""
+
+    def __init__(self, env: Environment, name: str, log_id: str) -> None:
+        self.env = env
+        self.name = name
+        self._log_id = log_id
+        self._objects = LogObjects(env, name, log_id)
+
+    async def listings(self) -> list[Listing]:
+        """Read the lists of all replicas."""
+        return listings_in(await ordinary_cursors(self.env, self._log_id))
+
+    async def kept(self, owner: Owner) -> Kept:
+        """Read one list. Raises: InvalidRequest if it is that of an earlier channel of this name."""
+        check_free(await self.env.catalog.read(self.name, log_id=self._log_id))
+        stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
+        return self._kept_in(stored.cursor, owner)
+
+    async def head(self, owner: Owner, snapshot: Snapshot) -> Head:
+        """Read where a snapshot stands. Raises: Corrupt."""
+        head = await self._read_head(channel_snapshots.head_name(owner.name, snapshot))
+        if (head.owner, head.snapshot) != (owner, snapshot):
+            where = f"log {self.name!r}: snapshot {snapshot.seq} of {owner}"
+            raise Corrupt(f"{where} has the positions of another snapshot", where=where)
+        return head
+
+    async def head_if_intact(self, owner: Owner, snapshot: Snapshot) -> Head | None:
+        """Like ``head``, but return None for damage."""
+        with _unless_damaged():
+            return await self.head(owner, snapshot)
+        return None
+
+    async def is_intact(self, head: Head) -> bool:
+        """Read a snapshot's parts, and return whether none is missing or wrong."""
+        with _unless_damaged():
+            await self.download(head, None)
+            return True
+        return False
+
+    async def stored_heads(self) -> list[Head]:
+        """Read the intact heads of all snapshots, listed or not."""
+        heads = []
+        for one in await self._objects.list(snapshots.OBJECT_PREFIX):
+            if one.name.endswith(channel_snapshots.HEAD):
+                with _unless_damaged():
+                    heads.append(await self._read_head(one.name))
+        return heads
+
+    async def verify(self) -> tuple[list[SnapshotId], list[SnapshotId]]:
+        """Read all listed snapshots, and return the intact and the damaged ones.
+
+        Raises: Corrupt: all snapshots of a replica are damaged.
+        """
+        intact, damaged = list[SnapshotId](), list[SnapshotId]()
+        for listing in await self.listings():
+            owner, bad = listing.owner, []
+            for one in listing.kept:
+                head = await self.head_if_intact(owner, one)
+                if head is not None and await self.is_intact(head):
+                    intact.append(SnapshotId(replica=owner.name, seq=one.seq))
+                else:
+                    bad.append(one)
+            # Objects are also missing if a saver has replaced their snapshot meanwhile.
+            kept = await self.kept(owner) if bad else ()
+            damaged += [SnapshotId(replica=owner.name, seq=one.seq) for one in bad if one in kept]
+            if kept and all(one in bad for one in kept):
+                where = f"log {self.name!r}: the snapshots of {owner}"
+                raise Corrupt(f"{where} are all damaged: {ADVICE}", where=where)
+        return intact, damaged
+
+    async def _read_head(self, name: str) -> Head:
+        where = f"log {self.name!r}: object {name}"
+        try:
+            data = await self._objects.get(name)
+        except NotFound as error:
+            await self.env.catalog.read(self.name, log_id=self._log_id)
+            raise Corrupt(f"{where} is missing", where=where) from error
+        return records.decode_snapshot_head(data, where=where)
+
+    async def download(self, head: Head, file: SnapshotFile | None) -> None:
+        """Check a snapshot's parts, and write them to a file if there is one. Raises: Corrupt."""
+        if file is not None:
+            file.seek(0)
+            file.truncate()
+        take = len if file is None else file.write
+        await read_parts(self._objects, self.name, head.owner.name, head.snapshot, take)
+        if file is not None:
+            file.seek(0)
+
+    async def upload(
+        self, owner: Owner, number: int, file: SnapshotFile, places: tuple[Place, ...], count: int
+    ) -> Head:
+        """Store a snapshot of ``count`` messages, without listing it."""
+        snapshot = await upload(self.env, self.name, self._log_id, owner.name, number, file)
+        head = Head(owner=owner, snapshot=snapshot, places=places, messages=count)
+        await self._objects.put(
+            channel_snapshots.head_name(owner.name, snapshot),
+            records.encode_snapshot_head(head),
+            storage=await self._objects.current_storage(),
+        )
+        return head
+
+    async def swap(self, owner: Owner, before: Kept, after: Kept) -> bool:
+        """Replace a list unless somebody else has changed it, and return whether it is as wanted."""
+        # The snapshots need none of this log's entries.
+        position = (await self.env.catalog.read(self.name, log_id=self._log_id)).next_seq
+        data = records.encode_listing(Listing(owner=owner, kept=after))
+
+        def decide(found: records.Cursor | None) -> records.Cursor | None:
+            if self._kept_in(found, owner) != before:
+                return None
+            return replace(found or records.Cursor(position=0), position=position, data=data)
+
+        stored = await cursors_of(self.env).change(self._log_id, _cursor_of(owner), decide)
+        return stored.cursor is not None and stored.cursor.data == data
+
+    async def register(self, owner: Owner) -> None:
+        """Create an empty list if there is none, so that verify and backups know of the replica."""
+        stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
+        if stored.cursor is None:
+            await self.swap(owner, (), ())
+
+    async def is_held(self) -> bool:
+        """Whether a backup or an export holds the log."""
+        return await holds.is_held(self.env, self._log_id)
+
+    async def delete_garbage(self, owner: Owner, kept: Kept) -> None:
+        """Delete the objects that can never be listed any more [C253]."""
+        found = await self._objects.list(snapshots.prefix_of(owner.name))
+        garbage = [
+            one.name for one in found if channel_snapshots.is_garbage(kept, owner.name, one.name)
+        ]
+        if garbage and not await self.is_held():
+            await self._objects.delete(*garbage)
+
+    def _kept_in(self, cursor: records.Cursor | None, owner: Owner) -> Kept:
+        if cursor is None:
+            return ()
+        name = _cursor_of(owner)
+        found = records.decode_listing(cursor.data, where=f"log {self.name!r}, cursor {name!r}")
+        if found.owner != owner:
+            raise InvalidRequest(
+                f"log {self.name!r}: the snapshots of {owner} are those of another channel with that "
+                "name, which was deleted or is in another store: give the replica another name, or "
+                f"delete them with `woodpecker cursor delete {self.name} {name} --force`"
+            )
+        return found.kept
+
+
+@contextmanager
+def _unless_damaged() -> Iterator[None]:
+    try:
+        yield
+    except StaleMetadata:
+        raise
+    except Corrupt:
+        return
+
+
+def _cursor_of(owner: Owner) -> str:
+    return snapshots.CURSOR_PREFIX + owner.name
