@@ -30,6 +30,7 @@ from woodpecker.client.takeover import TakenOver
 from woodpecker.client.writer_control import WriterControl
 from woodpecker.codec.columns import MAX_CALLER_COLUMN_BYTES, Headers
 from woodpecker.core.batcher import BatchMark
+from woodpecker.core.text import counted
 from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.runtime.forks import refuse_after_fork
 
@@ -246,7 +247,7 @@ class LogWriter(WriterControl):
         for given in (pairs, stamps):
             if given is not None and len(given) != len(payloads):
                 raise InvalidRequest(
-                    f"{len(given)} headers or timestamps for {len(payloads)} entries: one for each"
+                    f"{len(given)} headers or timestamps for {counted(len(payloads), 'entry')}: one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
         # Do not overtake appends that are waiting for queue space.

@@ -106,6 +106,15 @@ def one_line(text: str) -> str:
     return visible(text).replace("\n", "\\n").replace("\t", "\\t")
 
 
+def counted(count: int, what: str) -> str:
+    """Put a number before a noun: ``1 entry``, ``2 entries``, ``3 batches``."""
+    if count == 1:
+        return f"1 {what}"
+    if what.endswith("y") and what[-2] not in "aeiou":
+        return f"{count} {what[:-1]}ies"
+    return f"{count} {what}{'es' if what.endswith(('ch', 's')) else 's'}"
+
+
 def first_few(items: Collection[str], shown: int = 3, separator: str = ", ") -> str:
     """Join the first items, and count the others. A sequence keeps its order, and a set is sorted."""
     ordered = items if isinstance(items, Sequence) else sorted(items)

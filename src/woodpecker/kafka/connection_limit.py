@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from woodpecker.core.text import counted
+
 CONNECTION_BYTES, TLS_CONNECTION_BYTES = 16 << 10, 48 << 10
 # Connections use the memory that is left beside the budget, which is two thirds of its size.
 BUDGET_SHARE = 0.5
@@ -30,4 +32,6 @@ def connection_limit(budget_bytes: int, open_files: int, *, has_tls: bool) -> Co
     else:
         remedy = "of its memory. Give it more, or add members"
     most = min(by_files, by_memory)
-    return ConnectionLimit(most, f"this process holds {most} connections, the limit {remedy}")
+    return ConnectionLimit(
+        most, f"this process holds {counted(most, 'connection')}, the limit {remedy}"
+    )

@@ -12,6 +12,7 @@ from contextlib import suppress
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.frames import MAX_META_BYTES, SCRATCH_BYTES, Frame, encode
 from woodpecker.codec.messages import Challenge, Hello, Ping, RefusedReply
+from woodpecker.core.text import counted
 from woodpecker.errors import Corrupt, InvalidRequest, Overloaded, Unavailable
 from woodpecker.observability.refusals import Refusals
 from woodpecker.rpc import hello
@@ -209,7 +210,8 @@ class TcpServer:
     def _reject(self, sock: socket.socket) -> None:
         most = self.settings.max_connections
         refusal = RefusedReply(
-            code=Overloaded.code, text=f"the node has {most} connections, which is its limit"
+            code=Overloaded.code,
+            text=f"the node has {counted(most, 'connection')}, which is its limit",
         )
         with suppress(OSError):
             if self._tls.context is None:

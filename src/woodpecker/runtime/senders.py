@@ -77,8 +77,9 @@ class Senders:
         _in_use.discard(self)
         for sender in senders.values():
             if count := sender.unwritten:
+                what = "1 entry was" if count == 1 else f"{count} entries were"
                 warnings.warn(
-                    f"{sender.what}: {count} entries were handed over and may not be written; close writers and "
+                    f"{sender.what}: {what} handed over and may not be written; close writers and "
                     "producers, or wait for flush(), before the client or the program ends",
                     RuntimeWarning,
                     stacklevel=2,

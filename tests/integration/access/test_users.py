@@ -160,7 +160,7 @@ async def test_quotas_bound_one_prefix_alone(tmp_path: Path, service: Serving) -
             await producer.send(b"x")
         first = mine.consume()
         await anext(first)
-        with pytest.raises(wp.Overloaded, match=r"quota of 'a\.\*' is 1 consumers"):
+        with pytest.raises(wp.Overloaded, match=r"quota of 'a\.\*' is 1 consumer,"):
             await read_on(await client.open_channel("a.y"))
         await first.aclose()
         assert len(await payloads(other)) == 2

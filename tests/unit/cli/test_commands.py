@@ -496,7 +496,7 @@ def test_doctor_makes_no_store_and_leaves_nothing(cli: Cli, tmp_path: Path) -> N
     )
     assert sorted(tmp_path.rglob("*")) == before
     cli.ok("log", "create", "x")
-    assert b"a Woodpecker store with 1 logs" in cli.ok("doctor")
+    assert b"a Woodpecker store with 1 log\n" in cli.ok("doctor")
 
 
 def test_doctor_says_why_a_place_is_not_usable(tmp_path: Path) -> None:

@@ -190,7 +190,7 @@ async def test_a_topic_above_the_quota_of_channels_fails_for_good(caplog):
         client = service.connect()
         await service.set_quota("t*", channels=1)
         assert await metadata(client, "t1", "t2") == [Error.NONE, Error.POLICY_VIOLATION]
-        assert "1 channels" in caplog.text
+        assert "1 channel," in caplog.text
         assert (await client.create("t2")).error_code == Error.POLICY_VIOLATION
         await service.native.delete_channel("t1")
         assert await metadata(client, "t2") == [Error.NONE]

@@ -95,7 +95,7 @@ async def test_promotion_is_refused_while_anything_is_missing():
                 lambda: pair.there.produce("t", batch(b"0", b"1")),
                 "ends at offset 0 and the source at 2",
             ),
-            (lambda: pair.source.context.topics.grow("t", 2), "1 partitions here and 2 in"),
+            (lambda: pair.source.context.topics.grow("t", 2), "1 partition here and 2 in"),
             (lambda: pair.there.create("u"), "u exists only in the source"),
         ):
             await change()

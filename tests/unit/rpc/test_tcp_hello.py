@@ -232,7 +232,7 @@ async def test_a_full_node_says_so():
     async with served(max_connections=1) as server:
         async with client() as transport, client() as late:
             await transport.connect(server.address, timeout_ms=LONG_MS)
-            with pytest.raises(Unavailable, match="has 1 connections, which is its limit"):
+            with pytest.raises(Unavailable, match="has 1 connection, which is its limit"):
                 await late.connect(server.address, timeout_ms=LONG_MS)
         while server.connections:
             await asyncio.sleep(0)

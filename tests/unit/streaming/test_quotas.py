@@ -81,7 +81,7 @@ async def test_so_does_a_limit_on_consumers():
         async with partition.consume("earliest") as consumer:
             await anext(consumer)
             assert await read(separate) == []
-            with pytest.raises(Overloaded, match="1 consumers"):
+            with pytest.raises(Overloaded, match="1 consumer,"):
                 await read(partition)
 
 

@@ -146,7 +146,7 @@ def _print(session: Session, request: ProduceOptions, done: Produced) -> None:
     elif done.partitions > 1:
         print(
             f"sent {counted(done.count, 'message')} to {request.name}, which has "
-            f"{done.partitions} partitions"
+            f"{counted(done.partitions, 'partition')}"
         )
     else:
         print(f"sent {counted(done.count, 'message')} to {request.name}")

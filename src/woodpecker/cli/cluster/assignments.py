@@ -9,7 +9,7 @@ import typer
 
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
+from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.streaming.core.cluster.node_state import node_state
@@ -216,7 +216,7 @@ def policy(
         if balance
         else "are not moved away from overloaded nodes"
     )
-    waits = f"a first start waits for {expected_nodes} nodes" if expected_nodes else ""
+    waits = f"a first start waits for {counted(expected_nodes, 'node')}" if expected_nodes else ""
     said = "; ".join(text for text in (f"pchannels {moves}", waits) if text)
     request = SetPolicy(balance=balance, expected_nodes=expected_nodes)
     _do(ctx, request, "set the policy", said)
@@ -234,7 +234,8 @@ def add(
     """
     from woodpecker.streaming.requests import AddPchannels
 
-    _do(ctx, AddPchannels(count=count), f"add {count} pchannels", f"{count} pchannels were added")
+    what = counted(count, "pchannel")
+    _do(ctx, AddPchannels(count=count), f"add {what}", f"added {what}")
 
 
 def _do(ctx: typer.Context, request: Request[Any], what: str, said: str) -> None:

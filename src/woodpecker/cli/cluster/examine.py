@@ -22,6 +22,7 @@ from woodpecker.cli.cluster.probes import (
     probe_speed,
     probe_syncs,
 )
+from woodpecker.cli.common.output import counted
 from woodpecker.cli.common.session import Session
 from woodpecker.client.client import Client
 from woodpecker.codec.keys import METADATA_MARKER
@@ -100,7 +101,7 @@ async def _examine_issuer(session: Session, found: Findings) -> None:
         if trouble := await one.refresh():
             found.add(check, ok=None, detail=f"its keys cannot be fetched: {trouble}")
         else:
-            text = f"{one.issuer.name} publishes {len(one.keys)} signing keys"
+            text = f"{one.issuer.name} publishes {counted(len(one.keys), 'signing key')}"
             found.add(check, ok=True, detail=text)
 
 
@@ -155,7 +156,7 @@ async def _examine_store(session: Session, found: Findings) -> None:
             await check_all(client.environment)
             if client.environment.has_rights:
                 await stamps_of(client.environment).require_current()
-        found.add("store", ok=True, detail=f"a Woodpecker store with {count} logs")
+        found.add("store", ok=True, detail=f"a Woodpecker store with {counted(count, 'log')}")
         await _examine_etcd(session, found)
     except NotFound:
         found.add(

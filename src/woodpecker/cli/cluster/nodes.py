@@ -14,6 +14,7 @@ from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import (
     bytes_text,
+    counted,
     print_facts,
     print_json,
     print_table,
@@ -140,7 +141,7 @@ def _row(facts: dict[str, Any]) -> tuple[object, ...]:
         holds = (
             ""
             if facts["pchannels"] is None
-            else f"{stream_nodes.held(facts['pchannels'])} pchannels"
+            else f"{counted(stream_nodes.held(facts['pchannels']), 'pchannel')}"
         )
     return (
         facts["node"], facts["role"],
@@ -335,8 +336,8 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
     if logs and not await release_empty_logs(nodes.session, nodes.client, logs):
         flag = " --all" if any(each.mode and each.log in needing for each in pchannels) else ""
         raise InvalidRequest(
-            f"node {node} keeps one of the last {len(others) + 1} journals, and "
-            f"{len(needing)} logs need {COPIES} ({needing[0]}, ...): run `woodpecker "
+            f"node {node} keeps one of the last {counted(len(others) + 1, 'journal')}, and {COPIES} are "
+            f"needed by {counted(len(needing), 'log')}, such as {needing[0]}: run `woodpecker "
             f"cluster mode object{flag}` first"
         )
 
@@ -372,7 +373,7 @@ async def _watch_drain(records: NodeRecords, node: str) -> NodeRecord:
                 f"node {node} is not running, so it cannot hand over its segments: start it again"
             )
         load = record.load
-        line = f"{load.unsealed_segments} segments, {bytes_text(load.unsealed_bytes)} to hand over"
+        line = f"{counted(load.unsealed_segments, 'segment')}, {bytes_text(load.unsealed_bytes)} to hand over"
         if line != shown:
             print(f"node {node} is draining: {line}", file=sys.stderr)
             shown = line

@@ -9,7 +9,7 @@ import typer
 
 from woodpecker.cli.cluster.users import change, load_rules
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import bytes_text, print_json, print_table, warn
+from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.plan import parse_size
 from woodpecker.errors import InvalidRequest, NotFound
@@ -160,8 +160,8 @@ def _text(quota: Quota) -> str:
         f"{bytes_text(quota.bytes_s)}/s" if quota.bytes_s else "",
         f"{bytes_text(quota.read_bytes_s)}/s read" if quota.read_bytes_s else "",
         f"{bytes_text(quota.bytes_kept)} kept" if quota.bytes_kept else "",
-        f"{quota.channels} channels" if quota.channels else "",
-        f"{quota.consumers} consumers" if quota.consumers else "",
+        f"{counted(quota.channels, 'channel')}" if quota.channels else "",
+        f"{counted(quota.consumers, 'consumer')}" if quota.consumers else "",
         "" if quota.modes is None else f"modes {_modes_text(quota)}",
     ]
     return ", ".join(part for part in found if part) or "none"

@@ -532,8 +532,8 @@ async def release_empty_logs(
         return False
     await _switch(session, client, logs, {one.mode: _kind(client, Mode.OBJECT) for one in logs})
     warn(
-        f"{counted(len(logs), 'log')} without channels no longer use the journals. Before a "
-        f"channel can have mode quorum again, run `{RESUME}`"
+        f"the journals are no longer used by {counted(len(logs), 'log')} without channels. Before "
+        f"a channel can have mode quorum again, run `{RESUME}`"
     )
     return True
 
@@ -588,17 +588,19 @@ async def _roll(session: Session, client: Client, kinds: Mapping[PchannelRecord,
             ]
             if not left:
                 modes = " or ".join(sorted(set(wanted.values())))
-                print(f"all {len(by_log)} pchannels are in mode {modes}", file=sys.stderr)
+                print(
+                    f"mode {modes} is used by {counted(len(by_log), 'pchannel')}", file=sys.stderr
+                )
                 return
             if runtime.monotonic_ms() > until_ms:
                 raise Unavailable(
-                    f"{len(left)} pchannels still write in their old mode, {by_log[left[0]]} among them: "
-                    "repeat the command"
+                    f"the old mode is still used by {counted(len(left), 'pchannel')}, such as "
+                    f"{by_log[left[0]]}: repeat the command"
                 )
             if len(left) != shown:
                 shown = len(left)
                 print(
-                    f"{shown} of {len(by_log)} pchannels still write in their old mode",
+                    f"the old mode is still used by {shown} of {counted(len(by_log), 'pchannel')}",
                     file=sys.stderr,
                 )
             await _ask_to_roll(admin, [by_log[log] for log in left])

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
+from woodpecker.cli.common.output import counted
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.cluster.workers import following_member
@@ -227,7 +228,11 @@ async def _watch(admin: AdminClient, node: str) -> NodeInfo:
             raise Unavailable(f"node {node} is not draining: the drain was cancelled")
         # The drain of its journal comes next, and has its own lines.
         waits_for = without_journal(info.waits_for)
-        line = f"waits for {waits_for}" if waits_for else f"{len(info.pchannels)} pchannels to move"
+        line = (
+            f"waits for {waits_for}"
+            if waits_for
+            else f"{counted(len(info.pchannels), 'pchannel')} to move"
+        )
         if line != shown:
             print(f"node {node} is draining: {line}", file=sys.stderr)
             shown = line

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
 from woodpecker.cli.common.tables import table_lines
+from woodpecker.core.text import counted as counted  # noqa: PLC0414  commands take it from here
 from woodpecker.core.text import one_line, visible
 
 
@@ -50,13 +51,6 @@ def bytes_text(count: float) -> str:
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
         count /= 1024
     return f"{count:.1f} TiB"
-
-
-def counted(count: int, what: str) -> str:
-    """``1 entry``, ``2 entries``, ``3 messages``."""
-    if count != 1:
-        what = f"{what[:-1]}ies" if what.endswith("y") else f"{what}s"
-    return f"{count} {what}"
 
 
 def seqs_text(first_seq: int, next_seq: int) -> str:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.cli.common.output import counted
 from woodpecker.cli.common.prices import GetPrice, ListPrice, PutPrice
 from woodpecker.cli.common.session import Session
 from woodpecker.core.costs import RequestPrices
@@ -229,7 +230,7 @@ async def _report(run: Run, work: Work) -> Report:
     if run.put_ms is not None:
         store += f" behind a delay of {run.put_ms:g} ms per PUT"
     if run.nodes is not None:
-        store = f"{run.nodes} nodes in {store}"
+        store = f"{counted(run.nodes, 'node')} in {store}"
     if metadata is not None:
         store += f", metadata in {'etcd' if metadata.startswith('etcd:') else 'SQLite'}"
     command = str(run.ctx.info_name)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from woodpecker.cli.common.output import counted
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.locks import try_lock
 from woodpecker.host.ports import HOST, PORTS, free_port, is_free, reserve
@@ -193,9 +194,9 @@ def _write(path: Path, layout: Layout) -> None:
 def _refuse_changes(directory: Path, layout: Layout, wanted: Wanted) -> None:
     wrong = []
     if wanted.nodes is not None and wanted.nodes < len(layout.nodes):
-        wrong.append(f"it has {len(layout.nodes)} nodes")
+        wrong.append(f"it has {counted(len(layout.nodes), 'node')}")
     if wanted.streaming is not None and wanted.streaming < len(layout.streaming):
-        wrong.append(f"it has {len(layout.streaming)} streaming nodes")
+        wrong.append(f"it has {counted(len(layout.streaming), 'streaming node')}")
     if wanted.port not in {None, layout.nodes[0].port}:
         wrong.append(f"its first node has port {layout.nodes[0].port}")
     if wanted.etcd and not layout.etcd:

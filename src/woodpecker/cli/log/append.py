@@ -110,5 +110,6 @@ def _print(session: Session, name: str, done: Appended) -> None:
         print(f"{name} was open, so its previous writer has been fenced", file=sys.stderr)
     if done.skipped_batches and not session.is_json:
         print(
-            f"skipped {done.skipped_batches} batches that were already in the log", file=sys.stderr
+            f"skipped {counted(done.skipped_batches, 'batch')} that the log already had",
+            file=sys.stderr,
         )

@@ -102,7 +102,7 @@ class InputAppender:
         seqs = await self._writer.append_many(entries, sequence=sequence)
         if len(seqs) != len(entries):
             raise Conflict(
-                f"batch {sequence} of this producer has {len(seqs)} entries in the log and "
+                f"batch {sequence} of this producer has {counted(len(seqs), 'entry')} in the log and "
                 f"{len(entries)} here, so this is not the same input: use another producer id"
             )
         return seqs

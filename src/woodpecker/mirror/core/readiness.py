@@ -15,7 +15,7 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 
-from woodpecker.core.text import first_few
+from woodpecker.core.text import counted, first_few
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core import findings as kinds
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, Stage, TopicFacts, first_problem
@@ -85,7 +85,7 @@ def quiet_readers(facts: Facts) -> list[str]:
 def copy_lacks(facts: Facts, topic: TopicFacts) -> str:
     """Say what a mirror that is not stopped lacks and what to do about it, or return ""."""
     here, there = topic.partitions_here, topic.partitions_there
-    counts = f"it has {here} partitions here and {there} in the source"
+    counts = f"it has {counted(here, 'partition')} here and {there} in the source"
     if 0 < there < here:
         return f"{counts}: add the others to the source too, or {START_AGAIN}"
     if here != there:

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import field, replace
 
-from woodpecker.core.text import first_few
+from woodpecker.core.text import counted, first_few
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.facts import Key
 from woodpecker.mirror.core.findings import FINAL
@@ -202,7 +202,7 @@ def _topic_findings(topic: TopicFacts) -> Iterator[Judged]:
         text = f"the source has other messages than the copy ({first_few(other)})"
         yield finding("truncated", f"{text}, so it was truncated or recreated", no_way_back)
     if len(topic.partitions) < topic.count:
-        text = f"it has {topic.count} partitions here and {len(topic.partitions)} in the source"
+        text = f"it has {counted(topic.count, 'partition')} here and {len(topic.partitions)} in the source"
         yield finding("partitions", text, "add the others to the source too")
     if topic.is_written:
         yield from (finding(*one) for one in _of_written(topic))

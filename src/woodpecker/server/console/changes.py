@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from woodpecker.app.positions import partition_of, place_of, start_of
 from woodpecker.core.ids import check_name
+from woodpecker.core.text import counted
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
@@ -69,7 +70,8 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
 
 
 def _effect(again: int, skipped: int) -> str:
-    return f"This will redeliver {again:,} messages and skip {skipped:,}."
+    what = "message" if again == 1 else "messages"
+    return f"This will redeliver {again:,} {what} and skip {skipped:,}."
 
 
 async def _place(part: Channel, to: str) -> Position:
@@ -148,7 +150,7 @@ async def drain_member(backend: Backend, asked: Draining) -> Change:
     if node is None:
         raise NotFound(f"there is no member {name!r}")
     others = [each for each in state.nodes if each.is_alive and each.node != name]
-    logs = f"its {len(node.pchannels)} logs"
+    logs = f"its {counted(len(node.pchannels), 'log')}"
     effect = (
         f"Other members will take over {logs}. To undo this, run `woodpecker node cancel-drain {name}`."
         if others

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from woodpecker.core.ids import check_name
 from woodpecker.core.store_errors import StoreRefused
+from woodpecker.core.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_waves, together
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -330,7 +331,7 @@ class Changes:
         """Create the missing partitions, and return how many there are."""
         count = record.partitions if wanted is None else wanted
         if count < record.partitions:
-            text = f"channel {record.name!r} has {record.partitions} partitions; the number can only be increased"
+            text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if count > record.partitions:
             await self._partitions.check(record.name, count)

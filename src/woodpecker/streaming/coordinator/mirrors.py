@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 
+from woodpecker.core.text import counted
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
@@ -52,7 +53,9 @@ async def promote_partitions(
     Raises: Refused: CONDITION; UNKNOWN if a log has no leader.
     """
     if ends is not None and len(ends) != len(partitions):
-        text = f"the mirror has {len(partitions)} partitions, but {len(ends)} were expected"
+        text = (
+            f"the mirror has {counted(len(partitions), 'partition')}, but {len(ends)} were expected"
+        )
         raise Refused(Refusal(kind=ErrorCode.CONDITION, message=text, actual=len(partitions)))
     requests = [
         PromotePartitions(
@@ -79,7 +82,7 @@ async def check_revert(
         text = f"{topic.name!r} was not copied from the topic with the id {request.topic_id!r}"
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     if topic.partitions != request.partitions:
-        text = f"it has {topic.partitions} partitions, but {request.partitions} were expected"
+        text = f"it has {counted(topic.partitions, 'partition')}, but {request.partitions} were expected"
         raise Refused(Refusal(kind=ErrorCode.CONDITION, message=text, actual=topic.partitions))
     return MirrorSource(servers=request.servers, topic_id=request.topic_id)
 

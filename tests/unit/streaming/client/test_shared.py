@@ -162,7 +162,7 @@ async def test_a_hung_worker_loses_everything_and_only_its_job_counts(caplog):
         await fill(channel, 1, 10)
         assert (await anext(hung)).payload == b"10"
     (warning,) = [one for one in caplog.records if one.levelno >= logging.WARNING]
-    assert "1 messages were not acknowledged within 10 s" in warning.getMessage()
+    assert "1 message was not acknowledged within 10 s" in warning.getMessage()
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
@@ -441,7 +441,7 @@ async def test_a_worker_counts_as_a_consumer():
         channel = await admin.create_channel("q")
         second = worker(channel)
         async with worker(channel):
-            with pytest.raises(Overloaded, match="1 consumers"):
+            with pytest.raises(Overloaded, match="1 consumer,"):
                 await second.open()
         await fill(channel, 1)
         async with second:

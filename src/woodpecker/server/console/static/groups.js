@@ -4,7 +4,7 @@ import { html } from "./vendor/htm-preact.js";
 import { path, usePoll } from "./api.js";
 import { Change } from "./change.js";
 import { ChannelLink, Facts, Table, Text, Trouble } from "./parts.js";
-import { count, span } from "./text.js";
+import { count, numbered, span } from "./text.js";
 
 export const GroupLink = ({ name }) =>
   html`<a href=${`#/groups/${encodeURIComponent(name)}`}><${Text} value=${name} /></a>`;
@@ -57,7 +57,7 @@ export function GroupPage({ name }) {
         facts=${[
           ["Protocol", group.protocol],
           ["State", group.state],
-          ["Lag", `${count(group.messages)} messages`],
+          ["Lag", numbered(group.messages, "message")],
           ["Oldest unread", ageOf(group)],
           ["Members", html`<${Text} value=${group.members.join(", ") || "none"} />`],
         ]}

@@ -4,7 +4,7 @@ import { html, useState } from "./vendor/htm-preact.js";
 import { path, query, usePoll } from "./api.js";
 import { Listing } from "./listing.js";
 import { Facts, State, Table, Text, Trouble } from "./parts.js";
-import { byNumber, bytes, count, fromBase64, hex, moment, span, time, visible } from "./text.js";
+import { byNumber, bytes, count, fromBase64, hex, moment, numbered, span, time, visible } from "./text.js";
 
 const KINDS = { open: "good", closed: "notice", sealed: "plain" };
 
@@ -91,7 +91,7 @@ function TimeLine({ segments }) {
   const x = (ms) => (1000 * (ms - first)) / all;
   return html`<figure class="timeline">
     <svg viewBox="0 0 1000 20" preserveAspectRatio="none" role="img"
-      aria-label=${`${segments.length} segments over ${span(all)}`}>
+      aria-label=${`${numbered(segments.length, "segment")} over ${span(all)}`}>
       ${opened.map((each) => {
         const end = each.closed_at_ms || now;
         const width = Math.max(x(end) - x(each.opened_at_ms) - 1, 1.5);

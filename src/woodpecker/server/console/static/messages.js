@@ -6,7 +6,7 @@ import { indented } from "./json.js";
 import { RedriveHints, letterOf } from "./letters.js";
 import { State, Text, Trouble } from "./parts.js";
 import { Send } from "./send.js";
-import { ZONE, bytes, count, fromBase64, hex, time, visible, withZone } from "./text.js";
+import { ZONE, bytes, count, fromBase64, hex, numbered, time, visible, withZone } from "./text.js";
 
 const SHOWN = 100; // rows; the live tail drops older ones
 const RATE_MS = 3000;
@@ -102,7 +102,7 @@ function Search({ name, wanted, form, isAll, partitions }) {
   return html`
     <p class="live" role="status">
       <${State} kind=${state.isEnd ? "good" : "notice"}>${status}<//>
-      <span>${count(state.searched)} messages searched, ${count(state.messages.length)} shown</span>
+      <span>${numbered(state.searched, "message")} searched, ${count(state.messages.length)} shown</span>
       ${!state.isEnd && html`<button type="button" class="quiet" onClick=${state.isOn ? stop : resume}>
         ${state.isOn ? "Stop" : "Continue"}
       </button>`}
@@ -138,7 +138,7 @@ function Live({ name, wanted, isOn, form, onLeave }) {
   return html`
     <p class="live">
       <${State} kind=${isOn ? "good" : "plain"}>${isOn ? "Live" : "Paused"}<//>
-      <span>${count(live.count)} messages received${isOn && `, ${count(rate)}/s`}</span>
+      <span>${numbered(live.count, "message")} received${isOn && `, ${count(rate)}/s`}</span>
       ${live.leftOut > 0 && html`<span>${count(live.leftOut)} skipped to keep up</span>`}
       ${!isOn && html`<button type="button" class="quiet" onClick=${onLeave}>Back to stored messages</button>`}
     </p>

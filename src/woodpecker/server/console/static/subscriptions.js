@@ -7,7 +7,7 @@ import { Chart, grown } from "./chart.js";
 import { GroupLink, ResetGroup } from "./groups.js";
 import { RedriveHint } from "./letters.js";
 import { ChannelLink, Table, Text, Trouble } from "./parts.js";
-import { bytes, count, short, span, sumOf } from "./text.js";
+import { bytes, count, numbered, short, span, sumOf } from "./text.js";
 
 const lagText = (lag) => `${lag.is_exact ? "" : "at least "}${count(lag.messages)}`;
 
@@ -102,7 +102,7 @@ export function SubscriptionsPart({ name, found: { channel } }) {
 const settingsOf = (queue) =>
   [
     `ack wait ${span(queue.ack_wait_s * 1000)}`,
-    queue.max_deliveries && `at most ${count(queue.max_deliveries)} deliveries`,
+    queue.max_deliveries && `at most ${numbered(queue.max_deliveries, "delivery", "deliveries")}`,
     queue.ordered && "ordered by key",
   ].filter(Boolean).join(", ");
 

@@ -25,6 +25,8 @@ export const byNumber = new Intl.Collator("en", { numeric: true }).compare;
 // Integers beyond 2^53 arrive as strings.
 export const count = (value) => (typeof value === "string" ? BigInt(value) : Math.round(value)).toLocaleString("en");
 
+export const numbered = (value, one, many = `${one}s`) => `${count(value)} ${count(value) === "1" ? one : many}`;
+
 export function milliseconds(value) {
   return value < 1000 ? `${short(value)} ms` : span(value);
 }

@@ -484,9 +484,10 @@ class SharedSubscription:
             if expired and not has_warned:
                 has_warned = True
                 _log.warning(
-                    "subscription %r: %d messages were not acknowledged within %g s and are "
+                    "subscription %r: %s not acknowledged within %g s and will be "
                     "delivered again; raise ack_wait_s, or call extend() during long jobs",
-                    self.name, expired, self._buffer.ack_wait_ms / 1000,
+                    self.name, "1 message was" if expired == 1 else f"{expired} messages were",
+                    self._buffer.ack_wait_ms / 1000,
                 )  # fmt: skip
             turns += 1
             await self._add_partitions(searches=turns % UPKEEPS_PER_SEARCH == 0)

@@ -15,6 +15,7 @@ from dataclasses import fields, replace
 
 from msgspec import Struct
 
+from woodpecker.core.text import counted
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -170,7 +171,7 @@ def consumers_problem(
         if here + others.get(names, NOTHING).consumers >= quota.consumers:
             return _over(
                 names,
-                f"{quota.consumers} consumers, and a native consumer counts once for each partition: "
+                f"{counted(quota.consumers, 'consumer')}, and a native consumer counts once for each partition: "
                 "end some, read fewer partitions, or raise it",
             )
     return None
@@ -178,7 +179,9 @@ def consumers_problem(
 
 def channels_problem(names: str, most: int) -> Refusal:
     """There would be more than so many."""
-    return _over(names, f"{most} channels, and each partition counts: delete some, or raise it")
+    return _over(
+        names, f"{counted(most, 'channel')}, and each partition counts: delete some, or raise it"
+    )
 
 
 def mode_problem(rules: Rules, name: str, mode: str) -> Refusal | None:

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
+from woodpecker.core.text import counted
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, WRITER_ENDED, SplitState
@@ -352,7 +353,9 @@ def _elsewhere(record: PchannelRecord, memory: Memory, view: View) -> Act:
     # The failures of a sick owner say nothing about the log.
     is_rescued = view.owner is not None and view.owner.is_sick and view.leave
     if view.now_ms < memory.retry_ms and not is_rescued:
-        return Wait(whom=f"a pause after {memory.failures} failures", until_ms=memory.retry_ms)
+        return Wait(
+            whom=f"a pause after {counted(memory.failures, 'failure')}", until_ms=memory.retry_ms
+        )
     target = view.choose((record.owner.node,)) or view.choose(())
     if target is None:
         return Wait(whom=A_FIT_NODE)
