@@ -20,8 +20,7 @@ from woodpecker.client.reader_start import tail
 from woodpecker.client.snapshot_checks import (
     ADVICE,
     SnapshotId,
-    damaged_after_trim,
-    harm_of_trim,
+    TrimCheck,
     why_stranded,
 )
 from woodpecker.codec import notes
@@ -121,16 +120,7 @@ async def trim(
         env, manifest, lambda now: _report(env, now, target, holder, dry_run=dry_run)
     )
     if checks_snapshots and target > manifest.trim_point:
-        try:
-            useless, stranded = await harm_of_trim(env, manifest, target)
-            report = replace(report, useless_snapshots=useless, stranded_replicas=stranded)
-            if dry_run:
-                damaged = await damaged_after_trim(env, manifest, target)
-                report = replace(report, damaged_snapshots=damaged)
-        except (Corrupt, InvalidRequest) as error:
-            log_visibly(
-                _log, logging.WARNING, f"log {name!r}: the trim cannot check its snapshots: {error}"
-            )
+        report = await _with_snapshots(report, TrimCheck(env, manifest, target), name)
     if dry_run or target <= manifest.trim_point:
         return report
     with env.observer.span(Operation.TRIM, log=name):
@@ -142,6 +132,22 @@ async def trim(
     for replica in report.stranded_replicas:
         log_visibly(_log, logging.ERROR, f"log {name!r}: {why_stranded(replica, target)}: {ADVICE}")
     return replace(report, trim_point=changed.trim_point)
+
+
+async def _with_snapshots(report: TrimReport, check: TrimCheck, name: str) -> TrimReport:
+    """Add what a trim means for the replicas, and warn if that is not fully known."""
+    try:
+        useless, stranded = await check.harm()
+        report = replace(report, useless_snapshots=useless, stranded_replicas=stranded)
+        if report.dry_run:
+            report = replace(report, damaged_snapshots=await check.damaged())
+        obstacle = check.obstacle
+    except (Corrupt, InvalidRequest) as error:
+        obstacle = str(error)
+    if obstacle:
+        text = f"log {name!r}: the trim cannot check its snapshots: {obstacle}"
+        log_visibly(_log, logging.WARNING, text)
+    return report
 
 
 async def apply_retention(env: Environment, manifest: Manifest, *, store_ms: int | None) -> int:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import cycle
 
 from woodpecker.client.cursor import Cursor, list_cursors
 from woodpecker.client.environment import Environment
@@ -15,14 +16,17 @@ from woodpecker.core import snapshots
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.core.staleness import StaleMetadata
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import Buffer, ObjectInfo
 
 PARTS_AT_ONCE = 4
 REPLACED_TRIES = 8
-LISTING_S = 5.0
+# Describing and trimming a log wait this long for a bucket that does not answer.
+SILENCE_S = 5.0
+PROBE_MS = 1_000.0
 ADVICE = "save a snapshot from a replica that is still running, or restore a backup"
 
 
@@ -117,7 +121,7 @@ async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, Objec
     root = keys.objects_prefix(manifest.log_id)
     # A log can be described during an outage of its bucket, and without access to it.
     with suppress(TimeoutError, Unavailable, InvalidRequest, NotFound):
-        async with asyncio.timeout(LISTING_S):
+        async with asyncio.timeout(SILENCE_S):
             return {
                 info.key.removeprefix(root): info
                 for storage in manifest.storages
@@ -127,54 +131,90 @@ async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, Objec
     return None
 
 
-async def harm_of_trim(
-    env: Environment, manifest: Manifest, trim_point: int
-) -> tuple[tuple[SnapshotId, ...], tuple[str, ...]]:
-    """Return the snapshots that a trim makes useless, and the replicas that then cannot start.
+class TrimCheck:
+    """Finds out what one trim means for the snapshots of a log.
 
-    Raises: Corrupt: a cursor is damaged. Unavailable.
+    A trim needs only the metadata, so it goes on if their contents are out of reach.
+
+    Attributes:
+        obstacle: why some could not be read, or "". No others are tried after that.
     """
-    useless, stranded = list[SnapshotId](), list[str]()
-    for replica, kept in (await _list(env, manifest)).items():
-        left = snapshots.usable(kept, trim_point)
-        lost = [one for one in snapshots.usable(kept, manifest.trim_point) if one not in left]
-        useless += [SnapshotId(replica=replica, seq=one.seq) for one in lost]
-        loses_a_start = bool(lost) or manifest.trim_point == 0
-        if not left or (loses_a_start and await _are_all_damaged(env, manifest, replica, left)):
-            stranded.append(replica)
-    return tuple(useless), tuple(stranded)
 
+    def __init__(self, env: Environment, manifest: Manifest, trim_point: int) -> None:
+        self.obstacle = ""
+        self._env = env
+        self._manifest = manifest
+        self._trim_point = trim_point
 
-async def _are_all_damaged(env: Environment, manifest: Manifest, replica: str, left: Kept) -> bool:
-    # A trim needs only the metadata, so it goes on if the snapshots are out of reach.
-    with suppress(Unavailable, InvalidRequest):
+    async def harm(self) -> tuple[tuple[SnapshotId, ...], tuple[str, ...]]:
+        """Return the snapshots that the trim makes useless, and the replicas that then cannot start.
+
+        Raises: Corrupt: a cursor is damaged. Unavailable.
+        """
+        useless, stranded, before = list[SnapshotId](), list[str](), self._manifest.trim_point
+        for replica, kept in (await _list(self._env, self._manifest)).items():
+            left = snapshots.usable(kept, self._trim_point)
+            lost = [one for one in snapshots.usable(kept, before) if one not in left]
+            useless += [SnapshotId(replica=replica, seq=one.seq) for one in lost]
+            loses_a_start = bool(lost) or before == 0
+            if not left or (loses_a_start and await self._are_all_damaged(replica, left)):
+                stranded.append(replica)
+        return tuple(useless), tuple(stranded)
+
+    async def _are_all_damaged(self, replica: str, left: Kept) -> bool:
         for one in left:
-            if await _is_intact(env, manifest, replica, one):
+            if not await self._is_damaged(replica, one):
                 return False
         # Their parts are also missing if a saver has replaced them meanwhile.
-        return (await _list(env, manifest)).get(replica, ())[:1] == left[:1]
-    return False
+        with suppress(Unavailable, InvalidRequest):
+            return (await _list(self._env, self._manifest)).get(replica, ())[:1] == left[:1]
+        return False
 
+    async def damaged(self) -> tuple[SnapshotId, ...]:
+        """Read the snapshots that the trim leaves, and return the damaged ones."""
+        with suppress(Unavailable, InvalidRequest):
+            found = [
+                (replica, one)
+                for replica, kept in (await _list(self._env, self._manifest)).items()
+                for one in snapshots.usable(kept, self._trim_point)
+                if await self._is_damaged(replica, one)
+            ]
+            # Their parts are also missing if a saver has replaced them meanwhile.
+            listed = await _list(self._env, self._manifest) if found else {}
+            return tuple(
+                SnapshotId(replica=replica, seq=one.seq)
+                for replica, one in found
+                if one in listed.get(replica, ())
+            )
+        return ()
 
-async def damaged_after_trim(
-    env: Environment, manifest: Manifest, trim_point: int
-) -> tuple[SnapshotId, ...]:
-    """Read the snapshots that a trim leaves, if they are in reach, and return the damaged ones."""
-    with suppress(Unavailable, InvalidRequest):
-        found = [
-            (replica, one)
-            for replica, kept in (await _list(env, manifest)).items()
-            for one in snapshots.usable(kept, trim_point)
-            if not await _is_intact(env, manifest, replica, one)
-        ]
-        # Their parts are also missing if a saver has replaced them meanwhile.
-        listed = await _list(env, manifest) if found else {}
-        return tuple(
-            SnapshotId(replica=replica, seq=one.seq)
-            for replica, one in found
-            if one in listed.get(replica, ())
-        )
-    return ()
+    async def _is_damaged(self, replica: str, one: Snapshot) -> bool:
+        if self.obstacle:
+            return False
+        try:
+            async with asyncio.timeout(SILENCE_S) as limit:
+                work = self._extend_while_answered(limit, snapshots.part_names(replica, one))
+                probes = self._env.runtime.spawn(work, "probe a snapshot")
+                try:
+                    return not await _is_intact(self._env, self._manifest, replica, one)
+                finally:
+                    await cancel_and_wait(probes)
+        except TimeoutError:
+            self.obstacle = f"the bucket has not answered for {SILENCE_S:.0f} s"
+        except (Unavailable, InvalidRequest) as error:
+            self.obstacle = str(error)
+        return False
+
+    async def _extend_while_answered(self, limit: asyncio.Timeout, parts: Sequence[str]) -> None:
+        """Give a large snapshot all the time that it needs, while small requests get an answer."""
+        objects = LogObjects(self._env, self._manifest.name, self._manifest.log_id)
+        for part in cycle(parts):
+            await self._env.runtime.sleep_ms(PROBE_MS)
+            with suppress(WoodpeckerError):
+                with suppress(NotFound):
+                    await objects.read(part, start=0, length=1)
+                if not limit.expired():
+                    limit.reschedule(asyncio.get_running_loop().time() + SILENCE_S)
 
 
 async def verify_snapshots(

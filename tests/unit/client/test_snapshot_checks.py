@@ -106,6 +106,33 @@ async def test_describe_shows_missing_parts_and_outlasts_a_silent_bucket():
     world.calm()
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+@on_virtual_time
+async def test_a_trim_waits_once_for_a_silent_bucket_and_says_so(dry_run, caplog):
+    world = await BucketWorld().create()
+    await with_snapshots(log := world.log(), 2)
+    world.site().on_objects.script("get", Fault.HELD, key="woodpecker.snapshots/", times=100)
+    async with asyncio.timeout(6):
+        report = await log.trim(15, dry_run=dry_run)
+    world.calm()
+    assert (report.trim_point, seqs(report.useless_snapshots)) == (15, [10])
+    assert (report.stranded_replicas, report.damaged_snapshots) == ((), ())
+    assert caplog.text.count("cannot check its snapshots: the bucket has not answered") == 1
+
+
+@on_virtual_time
+async def test_a_trim_checks_a_snapshot_that_takes_long_to_read(caplog):
+    world = await BucketWorld().create()
+    await with_snapshots(log := world.log(), 2)
+    world.bucket.put(keys.caller_object(log.log_id, (await log.objects.list())[-1].name), b"[]", 0)
+    world.site().on_objects.script("get", Fault.HELD, key="woodpecker.snapshots/")
+    trim = asyncio.create_task(log.trim(15, dry_run=True))
+    await asyncio.sleep(100)
+    world.calm()
+    assert (await trim).stranded_replicas == ("state",)
+    assert "cannot check" not in caplog.text
+
+
 @pytest.mark.integration
 async def test_snapshots_are_found_after_a_move_and_in_an_imported_log(tmp_path):
     async with wp.connect(tmp_path / "store") as client:
