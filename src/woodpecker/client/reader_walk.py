@@ -11,10 +11,10 @@ from woodpecker.client.batch import Batch
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import Range, resolve_range
 from woodpecker.client.reader_wait import TailWait
-from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget, Waiting
+from woodpecker.client.retry_budget import PATIENCE_MS, Patience, RetryBudget, Stall, Waiting
 from woodpecker.client.sealing import written_ahead
 from woodpecker.codec.block import Block
-from woodpecker.core.ids import State
+from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import (
     EndSpot,
@@ -37,6 +37,7 @@ from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 
 # How many times in a row the blocks named by an unchanged manifest may be missing.
 MAX_LOST = 5
+UNSEEN = "the journals or stores that respond do not show those entries"
 
 
 class Walk:
@@ -57,6 +58,7 @@ class Walk:
         *,
         follow: bool,
         max_pause_ms: int,
+        patience: Patience | None = None,
     ) -> None:
         self._env = env
         self._name = name
@@ -67,12 +69,14 @@ class Walk:
         bound_ms = None if follow else PATIENCE_MS
         self._retries = RetryBudget(env.runtime, f"log {name!r}", bound_ms)
         self._waiting = Waiting(env.runtime, f"log {name!r}", bound_ms)
+        self._stall = Stall(env.runtime, f"log {name!r}", patience)
         self._wait = TailWait(env, name, log_id, max_pause_ms)
         self._range = Range(start=0, end_seq=None, end_us=None)
         self._start_us = 0  # entries before this time are skipped
         self._place = ReaderPosition(seq=0)
         self._is_done = False
         self._opened: tuple[Segment, BlockSource] | None = None
+        self._reading: Segment | None = None  # in this pass over the manifest
         self._ahead = ReadAhead(env.runtime)
         self._version: str | None = None
         self._lost = 0
@@ -94,7 +98,9 @@ class Walk:
                 except NotFound as error:
                     await self._handle_missing_blocks(manifest, error)
                 except Unavailable as error:
-                    await self._retries.back_off(error)
+                    if self._stall.has_given_up:
+                        raise
+                    await self._back_off(error)
         except Corrupt as error:
             if is_damage(error):
                 self._env.observer.event(Event.CORRUPT, log=self._name, where=error.where)
@@ -117,11 +123,12 @@ class Walk:
 
     async def _look(self) -> Manifest | None:
         """Read the manifest and validate the position. Return None if the store is unreachable."""
+        self._reading = None
         self._wait.before_look()
         try:
             manifest, version = await self._env.catalog.look(self._name, log_id=self._log_id)
         except Unavailable as error:
-            await self._retries.back_off(error)
+            await self._back_off(error)
             return None
         if version != self._version:
             self._lost = 0
@@ -129,6 +136,17 @@ class Walk:
         await self._wait.looked(version)
         check_place(self._place, manifest)
         return manifest
+
+    async def _back_off(self, error: Unavailable) -> None:
+        """Pause after a failure, or give up. The reason depends on where the reader was."""
+        segment, seq = self._reading, self._place.seq
+        if segment is None or segment.sealed is not None or segment.kind is Kind.OBJECT:
+            self._stall.failed(seq, f"its store fails: {error}", is_outage=True)
+        elif segment.kind is Kind.QUORUM:
+            self._stall.failed(seq, f"its journals do not respond: {error}", is_outage=False)
+        else:
+            self._stall.failed(seq, f"its buffer is out of reach: {error}", is_outage=False)
+        await self._retries.back_off(error)
 
     async def _through(self, manifest: Manifest) -> AsyncIterator[Batch]:
         """Yield batches from the current position until the manifest must be read again."""
@@ -138,10 +156,11 @@ class Walk:
                 place = enter(self._place, segment, manifest)
                 if place is None:
                     continue
-                self._place = place
+                self._place, self._reading = place, segment
                 async with closing(self._segment(manifest, segment)) as batches:
                     async for batch in batches:
                         yield batch
+                self._reading = None
                 if self._is_done or segment.end is None:
                     return
         self._is_done = is_finished(self._place, manifest)
@@ -217,6 +236,7 @@ class Walk:
         )
         self._retries.success()
         self._waiting.progress()
+        self._stall.progress()
         self._lost = 0
         if end <= begin:
             return None
@@ -229,6 +249,7 @@ class Walk:
     async def _wait_for(self, source: BlockSource | None) -> bool:
         """Wait at the tail. Returns: whether the manifest must be read again."""
         self._waiting.check(self._place.seq)
+        self._stall.failed(self._place.seq, UNSEEN, is_outage=False)
         self._retries.success()
         return await self._wait.wait(source, self._place.seq)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 
@@ -71,4 +72,49 @@ class Waiting:
             raise Unavailable(
                 f"{self._what}: entries from seq {seq} were written but could not be read for "
                 f"{waited_ms / 1000:.0f} s; try again, or open a writer to recover the log"
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Patience:
+    """When a reader gives up on entries that are known to be written [C786].
+
+    Attributes:
+        limit_ms: for how long every attempt may fail.
+        outwaits_outages: whether failures of the bucket or the metadata are exempt. Those end by
+            themselves, while a journal or a buffer may wait for the user to start or connect it.
+    """
+
+    limit_ms: float
+    outwaits_outages: bool
+
+
+class Stall:
+    """Applies a ``Patience`` to the attempts of one reader. Without one, it never gives up."""
+
+    def __init__(self, runtime: Runtime, what: str, patience: Patience | None) -> None:
+        self._runtime = runtime
+        self._what = what
+        self._patience = patience
+        self._since_ms: float | None = None
+        self.has_given_up = False
+
+    def progress(self) -> None:
+        """Forget the failed attempts, because the reader has advanced."""
+        self._since_ms = None
+
+    def failed(self, seq: int, reason: str, *, is_outage: bool) -> None:
+        """Count an attempt. Raises: Unavailable: they have failed for too long."""
+        patience = self._patience
+        if patience is None or (is_outage and patience.outwaits_outages):
+            self._since_ms = None
+            return
+        now_ms = self._runtime.monotonic_ms()
+        if self._since_ms is None:
+            self._since_ms = now_ms
+        if now_ms - self._since_ms >= patience.limit_ms:
+            self.has_given_up = True
+            raise Unavailable(
+                f"{self._what} could not be read from seq {seq} on for "
+                f"{patience.limit_ms / 1000:.0f} s, because {reason}"
             )

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from woodpecker import Log, LogWriter
+from woodpecker.client.retry_budget import Patience
 from woodpecker.client.space import LogSpace
 from woodpecker.core.staleness import StaleMetadata, stale_error
 from woodpecker.errors import (
@@ -83,6 +84,8 @@ _REASONS: dict[type[Event], str] = {
     machine.WriterEnded: "lost",
     machine.Broke: "failed",
 }
+# This member may be the only one that cannot read the log, so it lets another one try [C786].
+_REPLAYING = Patience(limit_ms=PATIENCE_MS, outwaits_outages=False)
 _RESTING = (State.IDLE, State.CLOSED, State.FAILED)
 
 
@@ -441,9 +444,8 @@ class PchannelOwner:
             if lineage.ancestors:
                 earliest = await lineage.earliest()
             index = OffsetIndex(self._log, fold, lineage)
-            # Unlike a command, a member waits until the log can be read.
             end = self._writer.next_seq
-            await fold_rest(self._log, fold, end, self._progress, index, patience_s=None)
+            await fold_rest(self._log, fold, end, self._progress, index, patience=_REPLAYING)
             _check_splits(self.name, fold, layout)
             if has_loss:
                 fork = await save_fork(self._log, fold, term, is_loss=True)

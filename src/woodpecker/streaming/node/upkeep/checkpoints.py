@@ -11,22 +11,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
+from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import aclosing
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker import Batch, Log
+from woodpecker import Log
 from woodpecker.client.objects import TRIES
+from woodpecker.client.retry_budget import Patience
+from woodpecker.client.written import OF_A_COMMAND, written_batches
 from woodpecker.core.staleness import StaleMetadata, stale_error
 from woodpecker.errors import (
     Corrupt,
     NotFound,
     OutcomeUnknown,
     OutOfRange,
-    Unavailable,
     WoodpeckerError,
 )
 from woodpecker.host.direct_file import make_buffer
@@ -49,8 +49,6 @@ KEPT = 2
 PREFIX = "checkpoints/"
 # A larger checkpoint is transferred in parts, so that no request takes long.
 PART_BYTES, PARTS_AT_ONCE = 4 << 20, 8
-# A command gives up if a log yields nothing for this long.
-PATIENCE_S = 120.0
 Done = TypeVar("Done")
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -165,29 +163,6 @@ def _where(log: Log, ref: CheckpointRef) -> str:
     return f"log {log.name!r} checkpoint {ref.object}"
 
 
-async def written_batches(
-    log: Log, begin: int, end: int, patience_s: float | None = PATIENCE_S
-) -> AsyncGenerator[Batch, None]:
-    """Yield a range that is known to be written, even if the visible tail has yet to reach it.
-
-    Raises: Unavailable: no batch came for ``patience_s``. Otherwise as ``BatchReader``.
-    """
-    async with log.read_batches(begin, end, follow=True) as batches:
-        while True:
-            try:
-                async with asyncio.timeout(patience_s):
-                    batch = await anext(batches, None)
-            except TimeoutError:
-                raise Unavailable(
-                    f"log {log.name!r} could not be read from seq {begin} on for {patience_s:.0f} s, "
-                    "because its bucket or its journals do not respond"
-                ) from None
-            if batch is None:
-                return
-            begin = batch.end_seq
-            yield batch
-
-
 async def fold_rest(
     log: Log,
     fold: Fold,
@@ -195,21 +170,21 @@ async def fold_rest(
     progress: Progress,
     index: OffsetIndex | None = None,
     *,
-    patience_s: float | None = PATIENCE_S,
+    patience: Patience = OF_A_COMMAND,
 ) -> None:
     """Fold and index the log from the checkpoint up to ``end``, using only the batch metadata.
 
     Raises:
         Corrupt: the batches do not continue the checkpoint, or the log was trimmed past it [C28].
         InvalidRequest: a newer version wrote the log.
-        Unavailable: the store was unreachable for ``patience_s``.
+        Unavailable: the patience has run out.
     """
     begin = fold.next_seq
     progress.total = end - begin
     if begin == end:
         return
     try:
-        async with aclosing(written_batches(log, begin, end, patience_s)) as batches:
+        async with aclosing(written_batches(log, begin, end, patience)) as batches:
             async for batch in batches:
                 for piece in pieces_of(batch, log.name):
                     fold.apply(piece.meta)

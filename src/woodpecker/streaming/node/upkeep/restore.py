@@ -14,6 +14,7 @@ from dataclasses import replace
 from msgspec import structs
 
 from woodpecker import Log
+from woodpecker.client.written import written_batches
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -307,7 +308,7 @@ async def _unsend_letters(copied: CopiedLog, fold: Fold) -> None:
     begin = max(copied.tail_before, await log.earliest())
     if begin >= fold.next_seq:
         return
-    async with aclosing(checkpoints.written_batches(log, begin, fold.next_seq)) as batches:
+    async with aclosing(written_batches(log, begin, fold.next_seq)) as batches:
         async for batch in batches:
             for piece in pieces_of(batch, log.name):
                 body = piece.meta.column.body
