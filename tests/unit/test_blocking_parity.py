@@ -142,6 +142,8 @@ def produce(channel):
 def consume(channel):
     yield sorted((message.payload, message.partition) for message in channel.consume(end="tail"))
     yield sum(len(batch) for batch in channel.consume_batches(end="tail"))
+    with channel.consume_batches("latest") as reader:
+        yield [position.partition for position in reader.positions()], channel.partition_of(b"7")
     yield channel.count().messages, outcome(channel.read_point)
     yield sorted(channel.to_arrow(payload="text").read_all()["payload"].to_pylist())
     with channel.subscribe("mailer") as subscription:

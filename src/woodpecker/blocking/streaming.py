@@ -54,7 +54,7 @@ from woodpecker.streaming.client.queues import shared
 from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Plan
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read import deliveries
-from woodpecker.streaming.client.read.places import StartInput, StopInput
+from woodpecker.streaming.client.read.places import StartInput, StartsInput, StopInput
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -85,6 +85,11 @@ class Consumption(Walk[T]):
         """Wait until the loop over this reader has handled every message before a read point."""
         assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
         self._portal.call(self._inner.catch_up(point, timeout_s=timeout_s))
+
+    def positions(self) -> list[Position]:
+        """Return a position for each partition, directly after all that the iterator has yielded."""
+        assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
+        return self._portal.call(self._inner.positions())
 
 
 class Subscription(Shown, Handle, Iterator[Message]):
@@ -499,6 +504,10 @@ class Channel(Shown):
         """Return a handle to one partition. Partitions are numbered from 0."""
         return Channel(self._inner.partition(number), self._portal)
 
+    def partition_of(self, key: Text) -> int:
+        """Return the number of the partition to which the channel's producers send a key."""
+        return self._inner.partition_of(key)
+
     def producer(self, name: str | None = None) -> Producer:
         """Return a producer to use in ``with``. See ``woodpecker.streaming.Channel.producer``."""
         return Producer(self._inner.producer(name), self._portal)
@@ -506,7 +515,7 @@ class Channel(Shown):
     @overload
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -517,7 +526,7 @@ class Channel(Shown):
     @overload
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -527,7 +536,7 @@ class Channel(Shown):
 
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -540,16 +549,41 @@ class Channel(Shown):
         )
         return Consumption(inner, self._portal)
 
+    @overload
     def consume_batches(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
+        ticks: Literal[False] = False,
         credit_bytes: int | None = None,
-    ) -> Consumption[list[Message]]:
+    ) -> Consumption[list[Message]]: ...
+
+    @overload
+    def consume_batches(
+        self,
+        start: StartsInput = "earliest",
+        *,
+        end: StopInput = None,
+        where: Where = ANYTHING,
+        ticks: bool,
+        credit_bytes: int | None = None,
+    ) -> Consumption[list[Message] | TickSignal]: ...
+
+    def consume_batches(
+        self,
+        start: StartsInput = "earliest",
+        *,
+        end: StopInput = None,
+        where: Where = ANYTHING,
+        ticks: bool = False,
+        credit_bytes: int | None = None,
+    ) -> Consumption[Any]:
         """Iterate over lists of messages. See ``woodpecker.streaming.Channel.consume_batches``."""
-        inner = self._inner.consume_batches(start, end=end, where=where, credit_bytes=credit_bytes)
+        inner = self._inner.consume_batches(
+            start, end=end, where=where, ticks=ticks, credit_bytes=credit_bytes
+        )
         return Consumption(inner, self._portal)
 
     @overload

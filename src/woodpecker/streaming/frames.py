@@ -203,9 +203,10 @@ class ConsumeHello:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumeReady:
-    """Node, first."""
+    """Node, first. ``checks_origins``: it heeds ``Start.origin``, unlike older versions."""
 
     term: int
+    checks_origins: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -250,6 +251,7 @@ class Started:
 
     ``may_have_gap``: the start was a tick, and messages from that tick on may have been removed.
     ``marks_ends``: the consumer ``joins``, and this node sets ``Data.more``, unlike older versions.
+    ``created_tick``: that of the partition. It is 0 from older versions.
     """
 
     consumer: int
@@ -257,6 +259,7 @@ class Started:
     tail: Position
     may_have_gap: bool = False
     marks_ends: bool = False
+    created_tick: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

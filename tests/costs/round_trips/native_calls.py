@@ -215,6 +215,13 @@ async def read_until_cancelled(messages):
             await messages.ack(message)
 
 
+async def positions_of(reader):
+    async with reader:
+        await reader.positions()
+
+
+plain("Consumption.positions", lambda it, n: positions_of(it.channel.consume()))
+plain("BatchConsumption.positions", lambda it, n: positions_of(it.channel.consume_batches()))
 plain("Consumption.catch_up", catching_up(lambda it, n: it.channel.consume()))
 plain("BatchConsumption.catch_up", catching_up(lambda it, n: it.channel.consume_batches()))
 plain(

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import sys
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from tests.integration.released_kit import released_env
@@ -85,3 +86,13 @@ async def test_a_leader_of_the_release_serves_all_but_a_strict_reader(tmp_path):
         assert sum(parts, []) == [b"first", *ROWS, *ROWS, b"last"]  # noqa: RUF017
         with pytest.raises(wp.InvalidRequest, match=r"runs version 0\.5\.0 or older"):
             await anext(strictly(channel))
+        async with channel.consume_batches() as batches:
+            await anext(batches)
+            (stored,) = await batches.positions()
+        assert await lists_of(channel.consume_batches([stored], end="tail")) == written[1:]
+        await client.delete_channel("rows")
+        await write(channel := await client.create_channel("rows"))
+        # That leader checks no origins, and wants a position with a higher term tried again.
+        for position in (stored, replace(stored, term=stored.term + 1).of(stored.origin)):
+            with pytest.raises(wp.InvalidRequest, match="does not belong to 'rows'"):
+                await anext(channel.consume(position))

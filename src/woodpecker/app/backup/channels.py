@@ -134,7 +134,8 @@ class ChannelRestore:
         )
         async with new_log(self._env, wanted, mode, fold.next_seq) as log:
             await self._copy_messages(log, fold, vcid, decided)
-            await save_fork(log, fold, wanted.term, is_loss=False)
+            originals = await self._originals(vcid)
+            await save_fork(log, fold, wanted.term, is_loss=False, originals=originals)
             await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
             groups = await self._restore_groups(homes, fold, vcid, decided)
             finish = FinishRestore(
@@ -163,6 +164,16 @@ class ChannelRestore:
             groups=tuple(groups),
             subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
         )
+
+    async def _originals(self, first: int) -> dict[int, dict[int, int]]:
+        """Return whose positions each partition accepts, and up to which seq [C802]."""
+        holders = [self._backup.holder(one) for one in self._partitions]
+        histories = {one: await self._backup.history(one) for one in sorted(set(holders))}
+        return {
+            first + index: histories[holders[index]].originals_of(old.vcid)
+            | {old.vcid: self._sources[index].next_seq}
+            for index, old in enumerate(self._partitions)
+        }
 
     async def _load_sources(self) -> None:
         for pchannel in sorted({self._backup.holder(one) for one in self._partitions}):

@@ -20,11 +20,13 @@ from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.cursors import decode_cursor
+from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.slices import Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.extracting import Txn, is_committed
+from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.batch_meta import AbortTxn, Data, TxnRecords
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import BackwardCount, delivered
@@ -41,6 +43,7 @@ from woodpecker.streaming.node.archive.checked_blocks import (
 from woodpecker.streaming.node.archive.copying import entry_of, transaction_entry
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
+from woodpecker.streaming.node.upkeep import forks
 
 SLICES_AT_ONCE, SLICES_AHEAD_BYTES = 16, 64 << 20
 # A slice that was built in memory ends a little beyond 16 MiB.
@@ -145,6 +148,12 @@ class BackedUpService:
                 _add_cursors(fold, log)
             self._folds[pchannel] = fold
         return self._folds[pchannel]
+
+    async def history(self, pchannel: str) -> History:
+        """Return the forks of a pchannel's copy. Raises: Corrupt."""
+        log = await self._log(pchannel)
+        names = sorted(name for name in log.objects if name.startswith(forks.PREFIX))
+        return History(tuple([decode_fork(await log.read_object(one), where=one) for one in names]))
 
     async def homes(self) -> tuple[list[Fold], list[WoodpeckerError]]:
         """Return the folds of the logs with groups and transactions, and an error for each lost one."""

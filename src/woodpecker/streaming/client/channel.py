@@ -22,22 +22,26 @@ from woodpecker.iceberg.core.gaps import allowed_kinds
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.messages import Message, TickSignal, as_where
+from woodpecker.streaming.client.layout import Layout, origin_of
+from woodpecker.streaming.client.messages import Message, Text, TickSignal, as_bytes, as_where
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions
 from woodpecker.streaming.client.queues.shared import SharedSubscription
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import (
+    EARLIEST,
     BatchConsumption,
+    BatchesAndSignals,
     ChannelDeliveries,
     Consumption,
 )
 from woodpecker.streaming.client.read.places import (
     StartInput,
+    StartsInput,
     StopInput,
     parse_lasting_start,
     parse_start,
+    parse_starts,
     parse_stop,
 )
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
@@ -47,6 +51,7 @@ from woodpecker.streaming.client.write.partitioned import (
 )
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.channels.modes import mode_of
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -67,8 +72,9 @@ class Channel(ChannelAdmin):
     also covers the partitions that are added later, and so do its running readers.
 
     A position or a seq belongs to one partition. If you pass one to a handle that covers several
-    partitions, the call raises ``InvalidRequest``, so call ``partition`` first. A time, such as a
-    datetime or a ``Tick``, works with any handle, because it applies to all partitions.
+    partitions, the call raises ``InvalidRequest``, so call ``partition`` first, or give a reader
+    one position for each. A time, such as a datetime or a ``Tick``, works with any handle, because
+    it applies to all partitions.
 
     Attributes:
         name: The name of the channel.
@@ -165,6 +171,22 @@ class Channel(ChannelAdmin):
             raise InvalidRequest(f"channel {self.name!r} has partitions 0 to {self.partitions - 1}")
         return Channel(self._env, self._lanes, self._layout.partitions[number])
 
+    def partition_of(self, key: Text) -> int:
+        """Return the number of the partition to which the channel's producers send a key.
+
+        Use it to divide a batch or a transaction. The result can change when partitions are added.
+
+        Raises:
+            InvalidRequest: The key is empty, or this is a handle to one partition.
+        """
+        if not self._layout.is_whole:
+            raise InvalidRequest(
+                "partition_of needs a handle to the whole channel, not to a partition"
+            )
+        if not (data := as_bytes(key, "a key")):
+            raise InvalidRequest("a message without a key can go to any partition: give a key")
+        return partition_of(data, self.partitions)
+
     def producer(self, name: str | None = None) -> Producer:
         """Return a producer for this channel, to use in ``async with``.
 
@@ -180,7 +202,7 @@ class Channel(ChannelAdmin):
     @overload
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -191,7 +213,7 @@ class Channel(ChannelAdmin):
     @overload
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -201,7 +223,7 @@ class Channel(ChannelAdmin):
 
     def consume(
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
@@ -218,7 +240,9 @@ class Channel(ChannelAdmin):
                 to start with that message, or ``position.after()`` to start after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
                 A timedelta, or a duration such as ``"1h"``, means that long ago. If messages from
-                a ``Tick`` on may have been removed, a warning is logged.
+                a ``Tick`` on may have been removed, a warning is logged. For several
+                partitions, pass the result of a reader's ``positions``, or a dict with a start for
+                each partition. Those that it leaves out start at ``"earliest"``.
             end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"``, which is
                 where the channel ends when the read begins. With None, the iterator waits for new
                 messages forever.
@@ -229,27 +253,50 @@ class Channel(ChannelAdmin):
             InvalidRequest: ``start`` or ``end`` is invalid. ``Consumption`` lists the errors during
                 iteration.
         """
-        asked = self._asked(start, end, where, ticks=ticks, whole=True)
-        asked.steps = True
-        return Consumption.over(ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes))
+        return Consumption.over(
+            self._deliveries(start, end, where, credit_bytes, ticks=ticks, steps=True)
+        )
 
-    def consume_batches(
+    @overload
+    def consume_batches(  # type: ignore[overload-overlap]  # the subclass yields more kinds
         self,
-        start: StartInput = "earliest",
+        start: StartsInput = "earliest",
         *,
         end: StopInput = None,
         where: Where = ANYTHING,
+        ticks: Literal[False] = False,
+        credit_bytes: int | None = None,
+    ) -> BatchConsumption: ...
+
+    @overload
+    def consume_batches(
+        self,
+        start: StartsInput = "earliest",
+        *,
+        end: StopInput = None,
+        where: Where = ANYTHING,
+        ticks: bool,
+        credit_bytes: int | None = None,
+    ) -> BatchesAndSignals: ...
+
+    def consume_batches(
+        self,
+        start: StartsInput = "earliest",
+        *,
+        end: StopInput = None,
+        where: Where = ANYTHING,
+        ticks: bool = False,
         credit_bytes: int | None = None,
     ) -> BatchConsumption:
         """Return an async iterator over lists of messages, which is faster than ``consume``.
 
         Each list holds messages that were written together. A transaction, a ``send_many`` and a
         Kafka batch are never divided, except by ``start``, ``end``, ``where``, a trim or compaction.
-        The arguments and errors are those of ``consume``, except that there is no ``ticks``.
+        The arguments and errors are those of ``consume``. With ``ticks``, signals come between
+        the lists.
         """
-        asked = self._asked(start, end, where, ticks=False, whole=True)
-        return BatchConsumption.over(
-            ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes)
+        return (BatchesAndSignals if ticks else BatchConsumption).over(
+            self._deliveries(start, end, where, credit_bytes, ticks=ticks)
         )
 
     def to_arrow(
@@ -506,11 +553,26 @@ class Channel(ChannelAdmin):
         await self._layout.catch_up()
         self._layout.require_one("a read point")
         point = await self._layout.read_point(self._info)
-        return point.stable if stable and point.stable is not None else point.position
+        position = point.stable if stable and point.stable is not None else point.position
+        return position.of(replace(origin_of(self._info), created_tick=point.created_tick))
 
-    def _asked(
-        self, start: StartInput, end: StopInput, where: Where, *, ticks: bool, whole: bool = False
-    ) -> Asked:
+    def _deliveries(
+        self,
+        start: StartsInput,
+        end: StopInput,
+        where: Where,
+        credit_bytes: int | None,
+        *,
+        ticks: bool,
+        steps: bool = False,
+    ) -> ChannelDeliveries:
+        parsed = parse_starts(start, self._env.runtime.now_us())
+        first, starts = (EARLIEST, parsed) if isinstance(parsed, dict) else (parsed, None)
+        asked = self._asked("earliest", end, where, ticks=ticks)
+        asked = replace(asked, start=first, whole=True, steps=steps)
+        return ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes, starts=starts)
+
+    def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
         now_us = self._env.runtime.now_us()
         return Asked(
             vcid=self.vcid,
@@ -519,7 +581,6 @@ class Channel(ChannelAdmin):
             stop=parse_stop(absolute(end, now_us)),
             where=as_where(where),
             ticks=ticks,
-            whole=whole,
         )
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.queues.admin import QueueAdmin
 from woodpecker.streaming.client.read.places import StartInput, parse_lasting_start
 from woodpecker.streaming.client.subscriptions.admin import (
@@ -37,7 +37,11 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         found = await together(SubscriptionAdmin.all, await self._admins())
-        states = [replace(one, partition=at) for at, each in enumerate(found) for one in each]
+        states = [
+            replace(one, partition=at, position=self._placed(one.position, at))
+            for at, each in enumerate(found)
+            for one in each
+        ]
         return sorted(states, key=lambda state: (state.name, state.partition))
 
     async def lag(self, cursor: str, *, count_for_s: float = 5.0) -> Lag:
@@ -83,7 +87,7 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         begin, admins = await self._from(start)
-        return (await together(lambda one: one.reset(cursor, begin), admins))[0]
+        return self._placed((await together(lambda one: one.reset(cursor, begin), admins))[0])
 
     async def trim(
         self,
@@ -103,7 +107,8 @@ class ChannelAdmin(QueueAdmin):
             dry_run: Report what would be removed, and change nothing.
             hold: Keep the messages that any subscription still needs. The trim then goes no further
                 than the position of the subscription that is furthest behind.
-            count_for_s: Stop counting the removed messages after this time.
+            count_for_s: Stop counting the removed messages after this time. Counting reads them, so
+                pass 0 for a quick trim if you do not need their number.
         Raises:
             InvalidRequest: ``before`` is invalid, the channel is a mirror, or you may not both
                 manage and read it.
@@ -113,7 +118,8 @@ class ChannelAdmin(QueueAdmin):
         """
         begin, admins = await self._from(before)
         trim_one = partial(trim, start=begin, dry_run=dry_run, hold=hold, count_for_s=count_for_s)
-        return all_of(await together(trim_one, admins))
+        result = all_of(await together(trim_one, admins))
+        return replace(result, position=self._placed(result.position))
 
     async def delete_subscription(self, cursor: str) -> None:
         """Delete a subscription if it exists, so that it stops holding back retention."""
@@ -121,6 +127,9 @@ class ChannelAdmin(QueueAdmin):
         await self._admin_of(self._info).delete(cursor)
         _, *others = await self._layout.settle(cursor, waits=self._layout.is_whole)
         await together(lambda info: self._admin_of(info).delete(cursor), others)
+
+    def _placed(self, position: Position, index: int = 0) -> Position:
+        return position.of(origin_of(self._layout.partitions[index]))
 
     async def _admins(self) -> list[SubscriptionAdmin]:
         return [self._admin_of(info) for info in await self._layout.current()]

@@ -21,7 +21,16 @@ from woodpecker.streaming.client.connection.calls import (
 )
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
-from woodpecker.streaming.core.values import NO_STOP, EndForm, Position, Start, StartForm, Stop
+from woodpecker.streaming.core.backup.history import foreign
+from woodpecker.streaming.core.values import (
+    NO_STOP,
+    EndForm,
+    PartitionId,
+    Position,
+    Start,
+    StartForm,
+    Stop,
+)
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import (
     Channels,
@@ -39,6 +48,11 @@ RETRY_MS = 1_000.0
 _log = logging.getLogger("woodpecker.streaming")
 
 
+def origin_of(info: ChannelInfo) -> PartitionId:
+    """Return the origin for the positions of a partition."""
+    return PartitionId(info.vcid, int(info.name.rpartition(":")[2]) if info.topic else 0)
+
+
 class Layout:
     """The partitions that one handle covers. Only those of a whole channel ever change.
 
@@ -53,7 +67,7 @@ class Layout:
     ) -> None:
         self.partitions = tuple(partitions)
         self.first = partitions[0]
-        self.first_number = int(self.first.name.rpartition(":")[2]) if self.first.topic else 0
+        self.first_number = origin_of(self.first).number
         self.is_whole = is_whole
         self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
@@ -106,6 +120,25 @@ class Layout:
         """Return a read point of each partition that exists now. Raises: as ``current``."""
         points = await in_waves(self.read_point, await self.current(), REFRESHES_AT_ONCE)
         return [point.position for point in points]
+
+    async def index_of(self, position: Position) -> int:
+        """Return which of the partitions has the number that a position names.
+
+        Raises: InvalidRequest: there is none, or there are several and the position names none.
+        """
+        await self.catch_up()
+        if position.partition is not None and position.partition >= len(self.partitions):
+            await self.current()
+        return self.known_index_of(position)
+
+    def known_index_of(self, position: Position) -> int:
+        """Do the same as ``index_of`` without looking for added partitions."""
+        if (origin := position.origin) is None:
+            self.require_one("a position")
+            return 0
+        if not 0 <= (index := origin.number - self.first_number) < len(self.partitions):
+            raise InvalidRequest(foreign(origin, self.first.name).message)
+        return index
 
     async def may_have_several(self) -> bool:
         """Return False only if the channel is known to have a single partition."""

@@ -8,7 +8,15 @@ from reprlib import repr as brief
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.values import TOMBSTONE, Position, Properties, Where, is_tombstone
+from woodpecker.streaming.core.values import (
+    TOMBSTONE,
+    PartitionId,
+    Position,
+    Properties,
+    Where,
+    is_tombstone,
+    position_in,
+)
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.settings import StreamSettings
 
@@ -101,11 +109,12 @@ class Message:
 
     _partition: int
     _partition_number: int  # set only if it differs from ``_partition``
+    _origin: PartitionId | None
     _offset_shift: int | None  # the offset minus seq and index, which is the same for a whole frame
 
     __slots__ = (
-        "_index", "_low", "_offset_shift", "_partition", "_partition_number", "_properties",
-        "_seq", "_term", "is_ephemeral", "key", "payload", "tick", "type",
+        "_index", "_low", "_offset_shift", "_origin", "_partition", "_partition_number",
+        "_properties", "_seq", "_term", "is_ephemeral", "key", "payload", "tick", "type",
     )  # fmt: skip
 
     def __init__(
@@ -172,7 +181,8 @@ class Message:
         """
         if self._seq < 0:
             raise InvalidRequest(f"{self!r} has no position: it was not received, or is ephemeral")
-        return Position(self._seq, self._index, self.tick, self._low, self._term)
+        origin = getattr(self, "_origin", None)
+        return position_in(origin, self._seq, self._index, self.tick, self._low, self._term)
 
     @property
     def partition(self) -> int:
@@ -239,6 +249,12 @@ class Message:
         if first:
             return Message(part)
         return Message(part, key=self.key, properties=self._properties, type=self.type)
+
+    def __getstate__(self) -> object:
+        state: Any = super().__getstate__()
+        # Older versions could not load a pickle with this slot.
+        state[1].pop("_origin", None)
+        return state
 
     def __repr__(self) -> str:
         place = f", at {self._seq}.{self._index}" if self._seq >= 0 else ""
@@ -357,8 +373,8 @@ def to_columns(items: Sequence[Item]) -> Messages:
     )
 
 
-def from_data(data: Data) -> Iterator[Message]:
-    """The messages of a frame."""
+def from_data(data: Data, origin: PartitionId | None = None) -> Iterator[Message]:
+    """Yield the messages of a frame from the partition ``origin``."""
     columns = data.messages
     is_ephemeral, low, term = data.ephemeral, data.low, data.term
     new, count = Message.__new__, len(columns)  # what a node sent needs no second look
@@ -386,5 +402,6 @@ def from_data(data: Data) -> Iterator[Message]:
         message._index = index  # noqa: SLF001
         message._low = low  # noqa: SLF001
         message._term = term  # noqa: SLF001
+        message._origin = origin  # noqa: SLF001
         message._offset_shift = shift  # noqa: SLF001  only this module sets it
         yield message

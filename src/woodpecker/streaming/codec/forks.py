@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from msgspec import to_builtins
 from msgspec.json import Decoder
 
 from woodpecker.codec import envelope
@@ -15,7 +16,10 @@ _DECODER = Decoder(Fork)
 
 def encode_fork(fork: Fork) -> bytes:
     """Encode a fork. Equal forks give equal bytes."""
-    return envelope.encode(KIND, fork, MAX_BYTES)
+    plain = to_builtins(fork)
+    if not fork.originals:
+        del plain["originals"]
+    return envelope.encode(KIND, plain, MAX_BYTES)
 
 
 def decode_fork(data: Buffer, *, where: str = KIND) -> Fork:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import field, replace
+from dataclasses import astuple, field, replace
 from enum import StrEnum
 from itertools import repeat, starmap
+from reprlib import repr as brief
 from typing import Any
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.position_text import numbers_in, text_of
 
 Properties = tuple[tuple[bytes, bytes], ...]
 
@@ -21,11 +24,35 @@ def is_tombstone(payload: bytes | memoryview, properties: Properties) -> bool:
     return not payload and any(name == TOMBSTONE for name, _ in properties)
 
 
+@dataclass(frozen=True, slots=True)
+class PartitionId:
+    """Tells a partition from all others, also from those that had its name before.
+
+    Attributes:
+        vcid: 0 if it is unknown.
+        number: its number in its channel.
+        created_tick: tells it from a partition of another store with the same vcid. It is 0 if it
+            is unknown.
+    """
+
+    vcid: int
+    number: int = 0
+    created_tick: int = 0
+
+
+class _WithOrigin:
+    # The origin is no field of ``Position``, because released programs unpack and store the fields.
+    __slots__ = ("_origin",)
+
+
 @dataclass(frozen=True, slots=True, order=True)
-class Position:
+class Position(_WithOrigin):
     """The place of a message in its partition. Positions are ordered by ``seq`` and ``index``.
 
-    To resume a read later, store all five fields. The last three do not take part in comparisons.
+    To resume a read later, store ``to_string()`` or a pickle. Both keep the partition that the
+    position came from, so any other partition refuses it, even that of a channel that was created
+    again with the same name. A position that you build from the five fields lacks this protection.
+    The last three fields and the partition do not take part in comparisons.
 
     Attributes:
         seq: The message's seq in the underlying log. All messages of a transaction have the seq of
@@ -47,16 +74,86 @@ class Position:
 
     def after(self) -> Position:
         """Return the position directly after this one, at which to resume reading."""
-        return replace(self, index=self.index + 1)
+        following = replace(self, index=self.index + 1)
+        object.__setattr__(following, "_origin", self.origin)
+        return following
+
+    @property
+    def partition(self) -> int | None:
+        """The number of the partition that the position came from, or None if that is unknown."""
+        return None if (origin := self.origin) is None else origin.number
+
+    @property
+    def origin(self) -> PartitionId | None:
+        """Internal: the partition that the position came from, if that is known."""
+        return getattr(self, "_origin", None)
+
+    def of(self, origin: PartitionId | None) -> Position:
+        """Internal: return the same position with this origin."""
+        return position_in(origin, self.seq, self.index, self.tick, self.low, self.term)
+
+    def to_string(self) -> str:
+        """Return a short, URL-safe string from which ``from_string`` restores the position."""
+        origin = () if self.origin is None else astuple(self.origin)
+        return text_of([*map(int, (self.seq, self.index, self.tick, self.low, self.term)), *origin])
+
+    @staticmethod
+    def from_string(text: str) -> Position:
+        """Return the position whose ``to_string`` gave this text.
+
+        Raises:
+            InvalidRequest: The text is damaged, or is not that of a position.
+        """
+        match numbers_in(text):
+            case [seq, index, tick, low, term]:
+                return Position(seq, index, tick, low, term)
+            case [seq, index, tick, low, term, vcid, number, created] if (
+                0 <= min(vcid, number, created) <= max(vcid, number, created) < 1 << 63
+            ):
+                return position_in(PartitionId(vcid, number, created), seq, index, tick, low, term)
+        raise InvalidRequest(
+            f"{brief(text)} is not a position, or is damaged: give all of what to_string() returned"
+        )
 
 
-class _Unfrozen:
+def _state_of(position: Position) -> list[Any]:
+    # Older versions load the five fields, and ignore what follows.
+    fields = [position.seq, position.index, position.tick, position.low, position.term]
+    return fields if position.origin is None else [*fields, astuple(position.origin)]
+
+
+def _set_state(position: Position, state: list[Any]) -> None:
+    for name, value in zip(("seq", "index", "tick", "low", "term"), state, strict=False):
+        object.__setattr__(position, name, value)
+    for origin in state[5:6]:
+        object.__setattr__(position, "_origin", PartitionId(*origin))
+
+
+# Python 3.11.3 and older replace methods of these names that the class defines itself.
+Position.__getstate__ = _state_of  # type: ignore[method-assign, assignment]
+Position.__setstate__ = _set_state  # type: ignore[attr-defined]
+
+
+class _Unfrozen(_WithOrigin):
     """Has the slots of ``Position``, but allows the assignments that the interpreter speeds up."""
 
     __slots__ = Position.__slots__
 
 
-def positions(seq: int, tick: int, low: int, term: int, count: int) -> list[Position]:
+def position_in(
+    origin: PartitionId | None, seq: int, index: int, tick: int, low: int, term: int
+) -> Position:
+    """Return a position that knows its partition."""
+    made: Any = _Unfrozen()
+    made.seq, made.index, made.tick = seq, index, tick
+    made.low, made.term, made._origin = low, term, origin  # noqa: SLF001  a class of this module
+    made.__class__ = Position
+    return made  # type: ignore[no-any-return]  # it has just become one
+
+
+def positions(
+    seq: int, tick: int, low: int, term: int, count: int, *, origin: PartitionId | None = None
+) -> list[Position]:
     """Return the positions of ``count`` consecutive messages.
 
     The constructor of a frozen class sets each field with a call, which is slow for a whole batch.
@@ -64,7 +161,7 @@ def positions(seq: int, tick: int, low: int, term: int, count: int) -> list[Posi
     made: list[Any] = list(starmap(_Unfrozen, repeat((), count)))
     for one in made:
         one.seq, one.index, one.tick = seq, 0, tick
-        one.low, one.term = low, term
+        one.low, one.term, one._origin = low, term, origin  # noqa: SLF001  a class of this module
         one.__class__ = Position
         seq += 1
         tick += 1
@@ -110,6 +207,7 @@ class Start:
 
     ``low``: a seq at or below which reading must begin to see all of it (section on resuming); -1: unknown.
     ``ranges``: (first, last) effective seqs above the position that are already acknowledged.
+    ``origin``: the partition that the position came from, if that is known [C802].
     """
 
     form: StartForm
@@ -118,6 +216,7 @@ class Start:
     term: int = 0
     low: int = -1
     ranges: tuple[tuple[int, int], ...] = ()
+    origin: PartitionId | None = None
 
 
 class EndForm(StrEnum):
@@ -137,6 +236,7 @@ class Stop:
     value: int = 0
     index: int = 0
     term: int = 0  # of the position, or 0 if it is unknown
+    origin: PartitionId | None = None  # likewise
 
 
 NO_STOP = Stop()

@@ -248,10 +248,12 @@ class ConsumeHello(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ..., instance: _Optional[str] = ...) -> None: ...
 
 class ConsumeReady(_message.Message):
-    __slots__ = ("term",)
+    __slots__ = ("term", "checks_origins")
     TERM_FIELD_NUMBER: _ClassVar[int]
+    CHECKS_ORIGINS_FIELD_NUMBER: _ClassVar[int]
     term: int
-    def __init__(self, term: _Optional[int] = ...) -> None: ...
+    checks_origins: bool
+    def __init__(self, term: _Optional[int] = ..., checks_origins: bool = ...) -> None: ...
 
 class Subscribe(_message.Message):
     __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls", "joins")
@@ -290,18 +292,20 @@ class AskProgress(_message.Message):
     def __init__(self) -> None: ...
 
 class Started(_message.Message):
-    __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends")
+    __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends", "created_tick")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TAIL_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_GAP_FIELD_NUMBER: _ClassVar[int]
     MARKS_ENDS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     position: _values_pb2.Position
     tail: _values_pb2.Position
     may_have_gap: bool
     marks_ends: bool
-    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ..., marks_ends: bool = ...) -> None: ...
+    created_tick: int
+    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ..., marks_ends: bool = ..., created_tick: _Optional[int] = ...) -> None: ...
 
 class Data(_message.Message):
     __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset", "more", "unpacked")

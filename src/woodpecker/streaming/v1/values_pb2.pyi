@@ -91,6 +91,16 @@ class Position(_message.Message):
     term: int
     def __init__(self, seq: _Optional[int] = ..., index: _Optional[int] = ..., tick: _Optional[int] = ..., low: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
 
+class PartitionId(_message.Message):
+    __slots__ = ("vcid", "number", "created_tick")
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
+    vcid: int
+    number: int
+    created_tick: int
+    def __init__(self, vcid: _Optional[int] = ..., number: _Optional[int] = ..., created_tick: _Optional[int] = ...) -> None: ...
+
 class Property(_message.Message):
     __slots__ = ("name", "value")
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -118,32 +128,36 @@ class SeqRange(_message.Message):
     def __init__(self, first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
 
 class Start(_message.Message):
-    __slots__ = ("form", "value", "index", "term", "low", "ranges")
+    __slots__ = ("form", "value", "index", "term", "low", "ranges", "origin")
     FORM_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     LOW_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
     form: StartForm
     value: int
     index: int
     term: int
     low: int
     ranges: _containers.RepeatedCompositeFieldContainer[SeqRange]
-    def __init__(self, form: _Optional[_Union[StartForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., low: _Optional[int] = ..., ranges: _Optional[_Iterable[_Union[SeqRange, _Mapping]]] = ...) -> None: ...
+    origin: PartitionId
+    def __init__(self, form: _Optional[_Union[StartForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., low: _Optional[int] = ..., ranges: _Optional[_Iterable[_Union[SeqRange, _Mapping]]] = ..., origin: _Optional[_Union[PartitionId, _Mapping]] = ...) -> None: ...
 
 class Stop(_message.Message):
-    __slots__ = ("form", "value", "index", "term")
+    __slots__ = ("form", "value", "index", "term", "origin")
     FORM_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
     form: EndForm
     value: int
     index: int
     term: int
-    def __init__(self, form: _Optional[_Union[EndForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
+    origin: PartitionId
+    def __init__(self, form: _Optional[_Union[EndForm, str]] = ..., value: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., origin: _Optional[_Union[PartitionId, _Mapping]] = ...) -> None: ...
 
 class Messages(_message.Message):
     __slots__ = ("payloads", "keys", "types", "property_counts", "property_names", "property_values")

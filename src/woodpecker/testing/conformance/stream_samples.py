@@ -17,6 +17,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
     EndForm,
+    PartitionId,
     Position,
     Properties,
     Start,
@@ -53,7 +54,10 @@ from woodpecker.testing.conformance.split_samples import HOT, SPLIT_EXCHANGES
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
 BARE = Position(9)
-START = Start(form=StartForm.AFTER, value=7, index=2, term=3, low=5, ranges=((9, 11), (13, 13)))
+ORIGIN = PartitionId(vcid=5, number=2, created_tick=4)
+START = Start(
+    form=StartForm.AFTER, value=7, index=2, term=3, low=5, ranges=((9, 11), (13, 13)), origin=ORIGIN
+)
 WHERE = Where(type="event", key=b"\x00k", properties=((b"a", b"1"), (b"b", b"")))
 PROPERTIES: tuple[Properties, ...] = (((b"p", b"v"), (b"q", b"\xff")), ())
 FULL = frames.Messages(
@@ -154,7 +158,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         consumer=2,
         vcid=5,
         start=START,
-        stop=Stop(form=EndForm.POSITION, value=9, index=1, term=3),
+        stop=Stop(form=EndForm.POSITION, value=9, index=1, term=3, origin=ORIGIN),
         where=WHERE,
         credit_bytes=1 << 16,
         ticks=True,
@@ -176,9 +180,11 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
     frames.Close(),
 )
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
-    frames.ConsumeReady(term=3),
+    frames.ConsumeReady(term=3, checks_origins=True),
     frames.Started(consumer=1, position=PLACE, tail=BARE),
-    frames.Started(consumer=1, position=PLACE, tail=BARE, may_have_gap=True, marks_ends=True),
+    frames.Started(
+        consumer=1, position=PLACE, tail=BARE, may_have_gap=True, marks_ends=True, created_tick=4
+    ),
     frames.Data(
         consumer=1,
         more=True,

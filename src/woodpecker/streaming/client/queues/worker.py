@@ -16,6 +16,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.values import PartitionId
 from woodpecker.streaming.work_frames import (
     Demand,
     Jobs,
@@ -96,6 +97,7 @@ class SharedMessage(Message):
         fields = self._fields()
         # This refers to the connection, which stays in this process.
         fields.pop("_arrival", None)
+        fields.pop("_origin", None)
         if self.partition_number != self.partition:
             fields["_partition_number"] = self.partition_number
         return None, fields | {"_partition": self.partition}
@@ -165,6 +167,7 @@ class Worker:
         self.name = name
         self.partition = partition
         self.partition_number = first_number + partition
+        self.origin = PartitionId(vcid, self.partition_number)
         self.generation = 0
         self.acks: list[int] | None = None
         self.is_on = self.has_joined = self.is_over = False
@@ -441,7 +444,7 @@ class Worker:
 
 def _messages_of(frame: Jobs, arrival: Arrival) -> list[SharedMessage]:
     columns, count = frame.messages, len(frame.offsets)
-    new, messages = SharedMessage.__new__, []
+    new, messages, origin = SharedMessage.__new__, [], arrival.worker.origin
     for payload, key, type_, properties, tick, seq, index, offset, delivery_count in zip(
         columns.payloads,
         columns.keys or repeat(None, count),
@@ -467,6 +470,7 @@ def _messages_of(frame: Jobs, arrival: Arrival) -> list[SharedMessage]:
         message._index = index
         message._low = -1
         message._term = 0
+        message._origin = origin
         message._offset = offset
         message._arrival = arrival
         messages.append(message)

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from copy import copy
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
@@ -20,9 +20,9 @@ async def catch_up(
     layout: Layout,
     point: Position | None,
     timeout_s: float | None,
-    reach: Callable[[Sequence[Position]], Awaitable[None]],
+    reach: Callable[[Mapping[int, Position]], Awaitable[None]],
 ) -> None:
-    """Call ``reach`` with a point for each partition, which is its read point unless one is given.
+    """Call ``reach`` with the given point, or else with all read points, by the partitions' indexes.
 
     Raises: InvalidRequest; Unavailable: the time is up; the errors of ``reach``.
     """
@@ -38,11 +38,9 @@ async def catch_up(
     try:
         async with asyncio.timeout(timeout_s):
             if point is None:
-                points = await layout.read_points()
+                points = dict(enumerate(await layout.read_points()))
             else:
-                await layout.catch_up()
-                layout.require_one("a position")
-                points = [point]
+                points = {await layout.index_of(point): point}
             waits_for = "check that another task or thread is reading, or raise timeout_s"
             await reach(points)
     except TimeoutError:
@@ -75,7 +73,7 @@ class Reached:
         self._error = self._error or copy(error)
         self._changed.set()
 
-    async def wait(self, points: Sequence[Position], hurry: Callable[[int], None]) -> None:
+    async def wait(self, points: Mapping[int, Position], hurry: Callable[[int], None]) -> None:
         """Wait until each partition has reached its point.
 
         Args:
@@ -83,7 +81,7 @@ class Reached:
         """
         self._waiting += 1
         try:
-            behind = [one for one in enumerate(points) if not self._has_reached(*one)]
+            behind = [one for one in points.items() if not self._has_reached(*one)]
             for partition, _ in behind:
                 hurry(partition)
             for partition, point in behind:

@@ -6,9 +6,11 @@ place stays before the batch until then, so after a broken stream it reads the b
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 from woodpecker.codec.kafka_compression import is_installed
@@ -19,7 +21,16 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.values import EndForm, Position, Start, StartForm, Stop, Where
+from woodpecker.streaming.core.backup.history import foreign
+from woodpecker.streaming.core.values import (
+    EndForm,
+    PartitionId,
+    Position,
+    Start,
+    StartForm,
+    Stop,
+    Where,
+)
 from woodpecker.streaming.frames import Data, Progress, Started, Subscribe
 from woodpecker.streaming.unpacking import Unpacker, spread
 
@@ -54,6 +65,7 @@ class Asked:
     where: Where
     ticks: bool
     channel: str = ""  # the partition's name, for warnings
+    origin: PartitionId | None = None  # for the positions that are handed out
     frames: bool = False  # deliver stored messages as they came, without an object for each
     warns: bool = True  # log that a start at a tick may have missed messages
     last: int = 0  # unless 0, all but this many messages at the end of a Kafka batch may be skipped
@@ -76,6 +88,8 @@ class Consumer:
 
     Attributes:
         next: all below it has come here; where to subscribe again. None: nothing is known yet.
+        first: where the leader first said that it begins. ``has_begun`` is set then, or at its end.
+        origin: that of its positions.
         tail: the newest position known of the channel's end.
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
         may_have_gap: messages from the tick at which it starts may have been removed.
@@ -87,6 +101,9 @@ class Consumer:
         self.window_bytes = window_bytes
         self.next: Position | None = None
         self.tail: Position | None = None
+        self.first: Position | None = None
+        self.has_begun = asyncio.Event()
+        self.origin = asked.origin
         self.is_on = self.has_started = False
         self.is_over = self.may_have_gap = False
         self.error: WoodpeckerError | None = None
@@ -120,7 +137,7 @@ class Consumer:
         return Subscribe(
             consumer=self.number,
             vcid=asked.vcid,
-            start=asked.start if self.next is None else start_at(self.next),
+            start=asked.start if self.next is None else start_at(self.next.of(self.origin)),
             stop=self._stop,
             where=asked.where,
             credit_bytes=self.window_bytes,
@@ -140,6 +157,8 @@ class Consumer:
             )
             self.end(InvalidRequest(text))
             return
+        if self.origin is not None and frame.created_tick:
+            self.origin = replace(self.origin, created_tick=frame.created_tick)
         self.has_started = True
         self.attempt = 0
         self.tail = frame.tail
@@ -153,7 +172,17 @@ class Consumer:
                 self._asked.channel, self._asked.start.value, frame.position.seq,
             )  # fmt: skip
         if self.next is None:
+            self.first = frame.position
+            self.has_begun.set()
             self._reach(frame.position)
+
+    def refuse_foreign(self) -> bool:
+        """End if a given position has another vcid, for a leader that does not check that [C802]."""
+        asked = self._asked
+        for origin in (asked.start.origin, asked.stop.origin) if self.next is None else ():
+            if origin is not None and origin.vcid not in (0, asked.vcid):
+                self.end(InvalidRequest(foreign(origin, asked.channel).message))
+        return self.is_over
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""
@@ -162,7 +191,7 @@ class Consumer:
         if self._asked.frames or frame.packed:
             self._on_frame(frame)
             return
-        messages = list(from_data(frame))
+        messages = list(from_data(frame, self.origin))
         place = messages[-1].position.after() if messages and not frame.ephemeral else None
         more = frame.more and self._asked.whole and not (frame.unpacked and self._asked.steps)
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(m.size_bytes for m in messages)
@@ -214,7 +243,7 @@ class Consumer:
         signal = None
         if self._asked.ticks:
             signal = TickSignal(frame.tick)
-            signal.position = max(frame.position, self.next or frame.position)
+            signal.position = max(frame.position, self.next or frame.position).of(self.origin)
         self._reach(frame.position, signal)
 
     def _reach(self, place: Position, signal: TickSignal | None = None) -> None:
@@ -241,6 +270,7 @@ class Consumer:
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
         self.is_over, self.error = True, error
+        self.has_begun.set()
         self.on_change()
 
     # --- whoever iterates ---
@@ -292,7 +322,7 @@ class Consumer:
         first = self._queue[0]
         if first.frame is None or not first.frame.packed:
             return self._queue.popleft()
-        self._unpacking = self._unpacking or _parts_of(first, self._asked)
+        self._unpacking = self._unpacking or _parts_of(first, self._asked, self.origin)
         while not self._work.is_spent:
             work, part = next(self._unpacking)
             self._work.charge(work)
@@ -349,7 +379,9 @@ def _place_in(frame: Data, index: int) -> Position:
     return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
 
 
-def _parts_of(packed: Delivery, asked: Asked) -> Iterator[tuple[int, Delivery | None]]:
+def _parts_of(
+    packed: Delivery, asked: Asked, origin: PartitionId | None
+) -> Iterator[tuple[int, Delivery | None]]:
     """Yield the work of each step, and the part that it has unpacked. Only the last has a cost."""
     frame, last, as_frames = packed.frame, asked.last, asked.frames
     assert frame is not None
@@ -368,7 +400,7 @@ def _parts_of(packed: Delivery, asked: Asked) -> Iterator[tuple[int, Delivery | 
             part = (
                 Delivery([], place, frame=plain)
                 if as_frames
-                else Delivery([*from_data(plain)], place)
+                else Delivery([*from_data(plain, origin)], place)
             )
         if number == numbers[-1]:
             part = part._replace(

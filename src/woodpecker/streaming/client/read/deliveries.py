@@ -4,24 +4,38 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from typing import Generic, Self, TypeVar, cast
 
-from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
+from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.runtime.closing import Closing
 from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.connection.lanes import Lanes
-from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
+from woodpecker.streaming.client.read.places import position_of, stop_at
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.values import NO_STOP, EndForm, Position, Start, StartForm, Stop
+from woodpecker.streaming.core.values import (
+    ANYTHING,
+    NO_STOP,
+    EndForm,
+    PartitionId,
+    Position,
+    Start,
+    StartForm,
+    Stop,
+)
 
 Item = TypeVar("Item", bound=Message | TickSignal)
+
+EARLIEST = Start(form=StartForm.EARLIEST)
 
 
 class Deliveries:
@@ -84,6 +98,10 @@ class Deliveries:
         """Refuse, because only the readers that ``Channel`` returns track their progress."""
         raise InvalidRequest("this reader cannot catch up: use one from Channel.consume")
 
+    async def positions(self) -> list[Position]:
+        """Refuse, as ``catch_up`` does."""
+        raise InvalidRequest("this reader has no positions: use one from Channel.consume")
+
     def close(self) -> None:
         """Take the consumer off. Idempotent."""
         self._is_closed = True
@@ -92,6 +110,26 @@ class Deliveries:
         if self._consumer is not None:
             self._lane.leave(self._consumer)
             self._consumer.wakeup.wake()
+            self._consumer.has_begun.set()
+
+
+async def check_origin(lane: ConsumeLane, own: PartitionId, name: str, point: Position) -> None:
+    """Raise the leader's refusal if a point is not one of the partition ``own`` [C802].
+
+    The leader is asked only if the origins differ, since it may have a restored copy.
+    """
+    given = point.origin
+    if given is None or (
+        given.vcid in (0, own.vcid)
+        and (not own.created_tick or given.created_tick in (0, own.created_tick))
+    ):
+        return
+    latest = Start(form=StartForm.LATEST)
+    asked = Asked(
+        vcid=own.vcid, channel=name, start=latest, stop=stop_at(point), where=ANYTHING, ticks=False
+    )
+    with closing(Deliveries(lane, asked, 1)) as probe:
+        await probe.next()
 
 
 class ChannelDeliveries:
@@ -99,6 +137,7 @@ class ChannelDeliveries:
 
     Args:
         stops: where to end in each partition, instead of ``asked.stop``. No others are read.
+        starts: where to start in some partitions, by index, instead of ``asked.start``.
     """
 
     def __init__(
@@ -108,12 +147,16 @@ class ChannelDeliveries:
         asked: Asked,
         credit_bytes: int | None,
         stops: Sequence[Stop] = (),
+        *,
+        starts: Mapping[int, Start] | None = None,
     ) -> None:
         self._lanes = lanes
         self._layout = layout
         self._asked = asked
         self._credit_bytes = credit_bytes
         self._stops = stops
+        self._starts = starts or {}
+        self._places: dict[int, Position] = {}  # after the last delivery of each partition
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
         self._turns = Turns()
@@ -150,6 +193,7 @@ class ChannelDeliveries:
                 raise
             if delivery is not None:
                 self._given = number, delivery.place
+                self._places[number] = delivery.place
                 ready.move_to_end(number)
                 tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
@@ -162,8 +206,49 @@ class ChannelDeliveries:
         """See ``Consumption.catch_up``. Any task may call it."""
         if self._asked.stop != NO_STOP:
             raise InvalidRequest("a reader with an end cannot catch up: leave out end")
-        reach = partial(self._reached.wait, hurry=self._ask_progress)
-        await catch_up(self._layout, point, timeout_s, reach)
+        await catch_up(self._layout, point, timeout_s, self._reach)
+
+    async def _reach(self, points: Mapping[int, Position]) -> None:
+        for number, point in points.items():
+            if point.origin is not None:
+                info = self._layout.partitions[number]
+                known = self._parts[number].consumer.origin if number < len(self._parts) else None
+                lane = self._lanes.consume(info.pchannel, has_end=True)
+                await check_origin(lane, known or origin_of(info), info.name, point)
+        await self._reached.wait(points, self._ask_progress)
+
+    async def positions(self) -> list[Position]:
+        """Return where to resume in each partition, after the deliveries that ``next`` has returned.
+
+        It suspends only while the start of a partition is unknown. Any task may call it.
+        """
+        if not self._parts and not self._is_closed:
+            await self._start()
+        try:
+            async with asyncio.timeout(self._layout.timeout_s):
+                while not self._is_closed and (unknown := self._without_place()):
+                    await unknown.has_begun.wait()
+                    if unknown.first is None and not self._is_closed:
+                        raise unknown.error or Closed("this consumer is closed: open a new one")
+        except TimeoutError:
+            raise Unavailable(
+                f"no leader has said within {self._layout.timeout_s:g} s where the reader of "
+                f"channel {self._layout.first.name!r} starts: try again"
+            ) from None
+        found = [place for place in map(self._place, range(len(self._parts))) if place is not None]
+        if not found or len(found) < len(self._parts):
+            raise Closed("this consumer was closed before it had started: open a new one")
+        return found
+
+    def _without_place(self) -> Consumer | None:
+        parts = enumerate(self._parts)
+        return next((part.consumer for at, part in parts if self._place(at) is None), None)
+
+    def _place(self, number: int) -> Position | None:
+        consumer = self._parts[number].consumer
+        if (place := self._places.get(number, consumer.first)) is not None:
+            return place.of(consumer.origin)
+        return position_of(self._starts.get(number, self._asked.start))
 
     def _ask_progress(self, number: int) -> None:
         if number < len(self._parts):
@@ -184,12 +269,19 @@ class ChannelDeliveries:
 
     async def _start(self) -> None:
         layout, asked = self._layout, self._asked
-        await (layout.catch_up() if asked.stop == NO_STOP else layout.current())
+        wanted = max(self._starts, default=0)
+        is_known = asked.stop == NO_STOP and wanted < len(layout.partitions)
+        await (layout.catch_up() if is_known else layout.current())
         if self._parts or self._is_closed:
             return
         self._check_asked()
-        for stop in self._stops or [asked.stop] * len(layout.partitions):
-            self._add(asked.start, stop)
+        if wanted >= (count := len(layout.partitions)):
+            raise InvalidRequest(
+                f"start has an entry for partition {wanted}, but this handle to "
+                f"{layout.first.name!r} has only partitions 0 to {count - 1}"
+            )
+        for number, stop in enumerate(self._stops or [asked.stop] * count):
+            self._add(self._starts.get(number, asked.start), stop)
         if asked.stop.form not in (EndForm.TAIL, EndForm.POSITION):
             layout.followers[self] = ChannelDeliveries._on_growth
 
@@ -199,7 +291,7 @@ class ChannelDeliveries:
             self._layout.require_one("a signal of time")
         # Everything in an added partition is newer than the start of this read.
         if start.form not in (StartForm.TICK, StartForm.TIME):
-            start = Start(form=StartForm.EARLIEST)
+            start = EARLIEST
         while len(self._parts) < len(self._layout.partitions):
             self._add(start, self._asked.stop)
         self._has_grown = False
@@ -209,6 +301,7 @@ class ChannelDeliveries:
         info = self._layout.partitions[number]
         lane = self._lanes.consume(info.pchannel, has_end=stop != NO_STOP)
         asked = replace(self._asked, vcid=info.vcid, channel=info.name, start=start, stop=stop)
+        asked.origin = origin_of(info)
         part = Deliveries(lane, asked, self._credit_bytes)
         # The lane must not refer to this object, which releases its consumers when it is dropped.
         part.consumer.on_change = partial(self._turns.wake, number)
@@ -233,9 +326,12 @@ class Consumption(Closing, Generic[Item]):
     Raises:
         OutOfRange: The next message has been removed. The error's attribute ``earliest`` is the
             first seq that can still be read.
+        InvalidRequest: ``start`` or ``end`` is a position of another partition or channel.
         NotFound: The channel was deleted.
         Corrupt: Stored data is damaged.
     """
+
+    _left_at: Message | None = None  # the first message that was dropped by closing
 
     def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
         self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
@@ -276,19 +372,39 @@ class Consumption(Closing, Generic[Item]):
 
         Args:
             point: A result of ``Channel.read_point``, or ``position.after()`` of your own message.
-                Both need a single partition. With None, the call covers every message, in all
-                partitions, that was acknowledged before it.
+                The call then waits only for the partition that the position came from. With None,
+                it covers every message, in all partitions, that was acknowledged before it.
             timeout_s: How long to wait. The default is the client's ``timeout_s``.
         Raises:
             Unavailable: The time is up. The reader continues.
-            InvalidRequest: An argument is invalid, or the reader has an ``end``.
+            InvalidRequest: An argument is invalid, the point belongs to a partition that the
+                reader does not cover, or the reader has an ``end``.
             Closed: The reader was closed. If it has failed, the call raises its error.
         """
         await self._deliveries.catch_up(point, timeout_s)
 
+    async def positions(self) -> list[Position]:
+        """Return a position for each partition, directly after all that the iterator has yielded.
+
+        Call it before you close the reader, and pass the list as ``start`` to resume there. It waits
+        only until the reader has started in every partition, and from then on does not suspend.
+
+        Raises:
+            Unavailable: The leader of a partition did not answer in time.
+            Closed: The reader was closed before it had started. If it could not start, the call
+                raises that error.
+        """
+        found, rest = await self._deliveries.positions(), self._next_of_batch()
+        if rest is not None and not rest.is_ephemeral:
+            found[rest.partition] = rest.position
+        return found
+
+    def _next_of_batch(self) -> Message | None:
+        return next(copy(self._messages), self._left_at)
+
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""
-        self._messages = iter(())
+        self._messages, self._left_at = iter(()), self._next_of_batch()
         self._deliveries.close()
 
 
@@ -325,6 +441,20 @@ class BatchConsumption(Closing):
         """Wait until the loop has handled all before a read point. See ``Consumption.catch_up``."""
         await self._deliveries.catch_up(point, timeout_s)
 
+    async def positions(self) -> list[Position]:
+        """Return where to resume in each partition. See ``Consumption.positions``."""
+        return await self._deliveries.positions()
+
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""
         self._deliveries.close()
+
+
+class BatchesAndSignals(BatchConsumption):
+    """A ``BatchConsumption`` that also yields each ``TickSignal``."""
+
+    async def __anext__(self) -> list[Message] | TickSignal:  # type: ignore[override]
+        while (delivery := await self._deliveries.next()) is not None:
+            if item := delivery.messages or delivery.signal:
+                return item
+        raise StopAsyncIteration

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from typing import cast
 
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
@@ -18,6 +20,8 @@ from woodpecker.streaming.core.values import (
 
 StartInput = str | int | datetime | timedelta | Tick | Position
 StopInput = str | int | datetime | timedelta | Tick | Position | None
+# For a reader of several partitions: one start for all, or one for each.
+StartsInput = StartInput | Sequence[StartInput] | Mapping[int, StartInput]
 
 MAX_PLACE = (1 << 63) - 1  # what frames carry
 SKEW_US = 60_000_000  # between clocks
@@ -33,12 +37,19 @@ def start_at(place: Position) -> Start:
         index=place.index,
         term=place.term,
         low=place.low,
+        origin=place.origin,
     )
 
 
 def stop_at(place: Position) -> Stop:
     """End before the first message at or above a position."""
-    return Stop(form=EndForm.POSITION, value=place.seq, index=place.index, term=place.term)
+    return Stop(
+        form=EndForm.POSITION,
+        value=place.seq,
+        index=place.index,
+        term=place.term,
+        origin=place.origin,
+    )
 
 
 def parse_start(start: StartInput) -> Start:
@@ -67,6 +78,30 @@ def parse_start(start: StartInput) -> Start:
         f"start {start!r}: give 'earliest', 'latest', a position, a seq, a datetime, "
         "a duration such as '1h', or a Tick"
     )
+
+
+def parse_starts(start: StartsInput, now_us: int) -> Start | dict[int, Start]:
+    """Return the start of all partitions, or else one for each index. Raises: InvalidRequest."""
+    if isinstance(start, list | tuple):
+        start = dict(enumerate(start))
+        # Otherwise the five fields of a position would pass as the seqs of five partitions.
+        if any(type(one) is int for one in start.values()):
+            raise InvalidRequest(
+                "a list as start cannot hold seqs: give a Position for each partition"
+            )
+    if not isinstance(start, Mapping):
+        return parse_start(absolute(cast("StartInput", start), now_us))
+    for index in start:
+        if type(index) is not int or index < 0:
+            raise InvalidRequest(f"start has the key {index!r}: give the numbers of partitions")
+    return {index: parse_start(absolute(one, now_us)) for index, one in start.items()}
+
+
+def position_of(start: Start) -> Position | None:
+    """Return the position from which a start was made, if there was one."""
+    if start.form is not StartForm.POSITION:
+        return None
+    return Position(start.value, start.index, low=start.low, term=start.term).of(start.origin)
 
 
 def parse_lasting_start(start: StartInput, now_us: int) -> Start:

@@ -21,12 +21,14 @@ from woodpecker.errors import (
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
-from woodpecker.streaming.client.read.deliveries import Deliveries
+from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.places import start_at
 from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.core.backup.history import foreign
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -136,6 +138,7 @@ class PartitionSubscription:
             where=state.where,
             ticks=False,
             channel=self._info.name,
+            origin=origin_of(self._info),
             whole=True,
             steps=True,
         )
@@ -214,6 +217,8 @@ class PartitionSubscription:
         if isinstance(message, Message) and message.is_ephemeral:
             return
         position = message if isinstance(message, Position) else message.position
+        if (origin := position.origin) is not None and origin.vcid not in (0, self._info.vcid):
+            raise InvalidRequest(foreign(origin, self._info.name).message)
         try:
             if is_through:
                 acks.ack_through(position)
@@ -245,7 +250,8 @@ class PartitionSubscription:
     @property
     def position(self) -> Position:
         """The position below which everything is acknowledged."""
-        return self._opened[0].done
+        acks, deliveries = self._opened
+        return acks.done.of(deliveries.consumer.origin)
 
     @property
     def lag(self) -> int:
@@ -257,7 +263,9 @@ class PartitionSubscription:
 
     async def wait_until(self, position: Position) -> None:
         """Wait until everything up to and including ``position`` is acknowledged."""
-        acks, _ = self._opened
+        acks, deliveries = self._opened
+        own = deliveries.consumer.origin or origin_of(self._info)
+        await check_origin(self._lane, own, self._info.name, position)
         self.check()
         if position < acks.done:
             return

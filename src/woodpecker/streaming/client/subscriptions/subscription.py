@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -244,7 +244,6 @@ class Subscription:
 
         The call returns at once. The acknowledgement is stored within a second, or within two if the
         service writes directly to a bucket. Closing the subscription stores it at once.
-        With several partitions, pass the message and not its position.
 
         Raises:
             InvalidRequest: This subscription did not deliver the message.
@@ -260,7 +259,11 @@ class Subscription:
         part.acknowledge(message, is_through=True)
 
     def _part_of(self, message: Message | Position) -> PartitionSubscription:
-        return self._only if isinstance(message, Position) else self._parts[message.partition]
+        if not isinstance(message, Position):
+            return self._parts[message.partition]
+        if (index := self._layout.known_index_of(message)) >= len(self._parts):
+            raise InvalidRequest(f"{message} was not delivered by subscription {self.name!r}")
+        return self._parts[index]
 
     # --- looking ---
 
@@ -288,11 +291,12 @@ class Subscription:
         acknowledge meanwhile.
 
         Raises:
-            InvalidRequest: The subscription covers several partitions.
+            InvalidRequest: The position belongs to a partition that the subscription does not
+                cover, or it was built from its fields and there are several partitions.
             Fenced: Another consumer has taken over.
             Closed: The subscription is not open.
         """
-        await self._only.wait_until(position)
+        await (await self._open_part(await self._layout.index_of(position))).wait_until(position)
 
     async def catch_up(
         self, point: Position | None = None, *, timeout_s: float | None = None
@@ -304,16 +308,20 @@ class Subscription:
         """
         await catch_up(self._layout, point, timeout_s, self._reach)
 
-    async def _reach(self, points: Sequence[Position]) -> None:
+    async def _reach(self, points: Mapping[int, Position]) -> None:
+        for index, point in points.items():
+            # A read point excludes the message at its position, and ``wait_until`` includes it.
+            last = Position(point.seq, point.index - 1, term=point.term).of(point.origin)
+            await (await self._open_part(index)).wait_until(last)
+
+    async def _open_part(self, index: int) -> PartitionSubscription:
         if not self._open_count:
             raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
-        if self._open_count < len(points):
+        if self._open_count <= index:
             await self._follow()
             if self._error is not None:
                 raise self._error
-        for part, point in zip(self._parts, points, strict=False):
-            # A read point excludes the message at its position, and ``wait_until`` includes it.
-            await part.wait_until(Position(point.seq, point.index - 1))
+        return self._parts[index]
 
     @property
     def _only(self) -> PartitionSubscription:

@@ -18,6 +18,7 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import (
     MESSAGE_OVERHEAD_BYTES,
     Item,
@@ -109,7 +110,7 @@ class Producer:
             self.session.check()
             return self
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
-        self._session = session
+        self._session, session.origin = session, origin_of(self._info)
         self._env.senders.add(session)
         try:
             async with asyncio.timeout(self._env.timeout_ms / 1000):

@@ -15,7 +15,7 @@ from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
 from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.values import Position, positions
+from woodpecker.streaming.core.values import PartitionId, Position, position_in, positions
 from woodpecker.streaming.frames import Ack, Attach, Attached
 
 QUEUE_BYTES = 32 << 20
@@ -36,20 +36,20 @@ class Waiter:
         self.first = first
         self.count = count
 
-    def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
+    def resolve(self, draft: Draft, ack: Ack, term: int, origin: PartitionId) -> None:
         """Complete the future, now that the draft is acknowledged."""
         if self.future.done():
             return
         if draft.ephemeral or (draft.txn != NO_TXN and not draft.commit):
             self.future.set_result(None)
         elif draft.txn != NO_TXN:
-            self.future.set_result(Position(ack.seq, 0, ack.tick, ack.low, term))
+            self.future.set_result(position_in(origin, ack.seq, 0, ack.tick, ack.low, term))
         elif self.count is None:
             seq, tick = ack.seq + self.first, ack.tick + self.first
-            self.future.set_result(Position(seq, 0, tick, ack.low, term))
+            self.future.set_result(position_in(origin, seq, 0, tick, ack.low, term))
         else:
             seq, tick = ack.seq + self.first, ack.tick + self.first
-            self.future.set_result(positions(seq, tick, ack.low, term, self.count))
+            self.future.set_result(positions(seq, tick, ack.low, term, self.count, origin=origin))
 
     def fail(self, error: WoodpeckerError) -> None:
         """Fail the future with a copy of ``error``, unless it is already done."""
@@ -69,7 +69,7 @@ class Flush:
         for draft in drafts:
             draft.waiters.append(self)
 
-    def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
+    def resolve(self, draft: Draft, ack: Ack, term: int, origin: PartitionId) -> None:
         """Count a draft that was acknowledged."""
         self._count()
 
@@ -102,6 +102,7 @@ class ProducerSession:
     Attributes:
         number: identifies the session on the lane's streams.
         channel: the name of the channel, for error messages.
+        origin: that of the positions which it returns. Its producer adds the partition's number.
         ended_by: the error that every later call raises, or None while the session is open.
         wake: tells its present lane that it may have something to send.
     """
@@ -119,6 +120,7 @@ class ProducerSession:
         self.number = number
         self.channel = channel
         self.vcid = vcid
+        self.origin = PartitionId(vcid)
         self.is_anonymous = name is None
         self.producer = name or ""
         self.epoch = -1
@@ -300,7 +302,7 @@ class ProducerSession:
             return
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
-            waiter.resolve(draft, ack, term)
+            waiter.resolve(draft, ack, term, self.origin)
 
     def fail(self, draft: Draft, error: WoodpeckerError) -> None:
         """Release the bytes of a draft that was removed from the window, and fail its waiters."""

@@ -5,15 +5,18 @@ Such a log uses seqs and offsets a second time. The place where it continued is 
 - [C130] The terms after a restore are above those of the original, and of every earlier restore.
 - [C131] A position from before a fork is accepted only if the log still has both its term and its
   seq. Kafka's consumers are told that their leader epoch ended at the fork.
+- [C802] A position that names its partition is accepted only there, and in a restored copy of that
+  partition up to the end that was restored.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import field
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.values import PartitionId, Position
 
 # Kafka's leader epochs have 31 bits, which is enough for the seconds from 2023 to 2091.
 _FIRST_SECOND = 1_672_531_200
@@ -30,6 +33,8 @@ class Fork:
         next_term: no leader after the fork has a lower term.
         offsets: by vcid, the first Kafka offset that is used again.
         is_loss: whether an operator accepted a loss, as opposed to restoring a backup.
+        originals: for each vcid of a restored channel, the vcids that the partition had before,
+            each with the seq at which its backup ended.
     """
 
     seq: int
@@ -37,6 +42,7 @@ class Fork:
     next_term: int
     offsets: dict[int, int]
     is_loss: bool = False
+    originals: dict[int, dict[int, int]] = field(default_factory=dict)
 
 
 def term_after_restore(known: Iterable[int], now_us: int) -> int:
@@ -57,6 +63,26 @@ def is_cut_off(position: Position, fork: Fork) -> bool:
     if not 0 < position.term < fork.next_term:
         return False
     return position.term > fork.last_term or position > Position(fork.seq)
+
+
+def foreign(origin: PartitionId, name: str) -> Refusal:
+    """Return the refusal for a position that did not come from the partition with this name."""
+    text = (
+        f"that position does not belong to {name!r}, but to another partition (number "
+        f"{origin.number} of its channel), perhaps of a deleted channel with the same name: give a "
+        "position of this partition, or discard what you have read and start at 'earliest'"
+    )
+    return Refusal(kind=ErrorCode.INVALID, message=text)
+
+
+def of_no_leader(term: int, leader_term: int) -> Refusal:
+    """Return the refusal for a term above that of a leader who has just proved ownership [C803]."""
+    text = (
+        f"that position has term {term}, but this channel's log has only reached term "
+        f"{leader_term}, so it belongs to another channel, perhaps a deleted one with the same "
+        "name: start at 'earliest', 'latest' or a time"
+    )
+    return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text)
 
 
 def of_later_copy(term: int, leader_term: int) -> Refusal | None:
@@ -92,6 +118,28 @@ class History:
             if is_cut_off(end, fork):
                 return _refusal(end, fork, "read again with another end", -1)
         return None
+
+    def refusal_of_origin(self, position: Position, own: PartitionId, name: str) -> Refusal | None:
+        """Return the refusal for a position that the partition ``own`` does not have [C802]."""
+        origin = position.origin
+        if origin is None:
+            return None
+        if origin.created_tick not in (0, own.created_tick):
+            return foreign(origin, name)
+        is_own = origin.vcid in (0, own.vcid)
+        for fork in self.forks:
+            end = fork.originals.get(own.vcid, {}).get(origin.vcid)
+            # In another store, a restored partition can get the vcid of its original.
+            if end is None or (is_own and not 0 < position.term < fork.next_term):
+                continue
+            if position <= Position(end):
+                return None
+            return _refusal(position, fork, "discard what you have read since the backup", -1)
+        return None if is_own else foreign(origin, name)
+
+    def originals_of(self, vcid: int) -> dict[int, int]:
+        """Return the earlier vcids of a restored partition, with the ends that were restored."""
+        return {old: end for one in self.forks for old, end in one.originals.get(vcid, {}).items()}
 
     def end_of_term(self, term: int, vcid: int) -> int | None:
         """Return the offset at which a partition was cut off after ``term``, or None [C131]."""

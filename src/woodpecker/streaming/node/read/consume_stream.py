@@ -16,7 +16,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.consumer import ServedConsumer
-from woodpecker.streaming.node.read.starts import begin_of, may_have_gap
+from woodpecker.streaming.node.read.starts import begin_of, checked_channel, may_have_gap
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.ports import Stream
@@ -84,7 +84,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         self._tell_from_now_on()
         stop_watching = self._leader.context.authorizer.watch(self._recheck_permissions)
         try:
-            await self._run(frames.ConsumeReady(term=self._leader.term))
+            await self._run(frames.ConsumeReady(term=self._leader.term, checks_origins=True))
         finally:
             stop_watching()
             await cancel_and_wait(self._receiving, self._telling)
@@ -178,6 +178,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
     async def _begin(self, place: _Place) -> None:
         wish, leader = place.wish, self._leader
         try:
+            channel = await checked_channel(leader, wish.vcid, wish.stop)
             begin = await begin_of(leader, wish.vcid, wish.start)
             has_gap = await may_have_gap(leader, wish.vcid, wish.start)
             if wish.stop.form is EndForm.TAIL:
@@ -210,6 +211,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 tail=tail,
                 may_have_gap=has_gap,
                 marks_ends=wish.joins,
+                created_tick=channel.tick,
             )
         )
         place.seat = leader.listeners.join(consumer)

@@ -10,17 +10,16 @@ from dataclasses import replace
 from woodpecker.errors import OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.search import read_low
-from woodpecker.streaming.core.backup.history import of_later_copy
+from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.read.assembly import read_from
 from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.core.values import PartitionId, Position, Start, StartForm, Stop
 from woodpecker.streaming.core.write.admission import ceded, gone
 from woodpecker.streaming.node.read.locating import channel_seq_at, low_at, seq_at
 from woodpecker.streaming.node.read.moving_starts import apply_age, exact_start
-from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.serving import Serving
 
 # These forms ask for the first position that still exists, so a trim is no error for them.
@@ -57,13 +56,24 @@ async def channel_of(place: Serving, vcid: int) -> Vchannel:
     return channel
 
 
+async def checked_channel(place: Serving, vcid: int, given: Start | Stop) -> Vchannel:
+    """Do the same as ``channel_of``, and refuse a position of another partition [C802]."""
+    channel = await channel_of(place, vcid)
+    if given.origin is not None:
+        position = Position(given.value, given.index, term=given.term).of(given.origin)
+        own = PartitionId(vcid, created_tick=channel.tick)
+        if refusal := place.history.refusal_of_origin(position, own, channel.name):
+            raise Refused(refusal)
+    return channel
+
+
 async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
     """Resolve ``start`` into the place where a consumer of the channel begins.
 
-    Raises: Refused: OUT_OF_RANGE; MOVED if the position comes from a newer term; GONE, UNAVAILABLE
-        and others.
+    Raises: Refused: OUT_OF_RANGE; INVALID if the position is that of another partition; MOVED,
+        GONE, UNAVAILABLE and others.
     """
-    channel = await channel_of(place, vcid)
+    channel = await checked_channel(place, vcid, start)
     await _check_term(place, start)
     position = await _position_of(place, vcid, start)
     acked = place.sequencer.acked
@@ -178,15 +188,13 @@ async def _check_term(place: Serving, start: Start) -> None:
     if refusal := place.history.refusal(Position(start.value, start.index, term=start.term)):
         raise Refused(refusal)
     if start.term > place.term:
-        if refusal := of_later_copy(start.term, place.term):
-            await place.prove()
-        elif place.sequencer.fold.parent:
-            # A client that does not know of the split gives the positions of its own messages
-            # the parent's term. The proof shows that this log has no newer leader [C212].
-            await place.prove()
-            return
-        text = f"that position belongs to term {start.term}, but this leader has term {place.term}"
-        raise Refused(refusal or moved(text))
+        # If this log has a newer leader, the proof fails and sends the client there [C803].
+        await place.prove()
+        refusal = of_later_copy(start.term, place.term)
+        # A client that does not know of a split gives the positions of its own messages the
+        # parent's term [C212].
+        if refusal or not place.sequencer.fold.parent:
+            raise Refused(refusal or of_no_leader(start.term, place.term))
 
 
 async def _position_of(place: Serving, vcid: int, start: Start) -> Position:

@@ -19,7 +19,14 @@ async def load_history(log: Log) -> History:
     return History(tuple(forks))
 
 
-async def save_fork(log: Log, fold: Fold, next_term: int, *, is_loss: bool) -> Fork:
+async def save_fork(
+    log: Log,
+    fold: Fold,
+    next_term: int,
+    *,
+    is_loss: bool,
+    originals: dict[int, dict[int, int]] | None = None,
+) -> Fork:
     """Record that the log continues where ``fold`` ends. Raises: Unavailable, OutcomeUnknown."""
     fork = Fork(
         seq=fold.next_seq,
@@ -27,6 +34,7 @@ async def save_fork(log: Log, fold: Fold, next_term: int, *, is_loss: bool) -> F
         next_term=next_term,
         offsets={vcid: offsets.next for vcid, offsets in fold.offsets.items() if offsets.next},
         is_loss=is_loss,
+        originals=originals or {},
     )
     await put_fork(log, fork)
     return fork

@@ -1,0 +1,43 @@
+"""A restored channel accepts the positions of its original, up to the restored end [C802]."""
+
+import pytest
+from tests.unit.backup.kit import read, send, take
+from tests.unit.backup.test_parts import bring_back, serving
+from tests.unit.streaming.test_position_origins import FOREIGN, catching_up
+
+import woodpecker as wp
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_positions_of_the_original_are_valid_up_to_the_end_of_its_own_log():
+    async with serving() as (here, service):
+        client = service.native
+        orders = await client.create_channel("orders", partitions=2, own_log=True)
+        # The restored log begins after the longer of the two, far beyond the end of the other.
+        await send(orders.partition(1), range(100))
+        *_, sent = await send(orders.partition(0), range(4))
+        second = (await take(orders.partition(0).consume(), 2))[1].position
+        await here.back_up()
+        (lost,) = await send(orders.partition(0), [4])
+        await client.delete_channel("orders")
+        await bring_back(here, service, "orders")
+        restored = (await client.open_channel("orders")).partition(0)
+        (later,) = await send(restored, [5])
+        await here.back_up()
+        await bring_back(here, service, "orders=copy")
+        copy = await client.open_channel("copy")
+        for channel in (restored, copy.partition(0)):
+            assert await read(channel, start=second.after()) == [2, 3, 5]
+            assert await read(channel, start=sent.after()) == [5]
+            assert await read(channel, start=later) == [5]
+            await catching_up(channel.consume(), sent.after())
+            with pytest.raises(wp.OutOfRange, match="not in the part that was kept"):
+                await read(channel, start=lost.after())
+            with pytest.raises(wp.OutOfRange, match="not in the part that was kept"):
+                await catching_up(channel.consume(), lost.after())
+        with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+            await read(copy.partition(1), start=sent)
+        with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+            await read(restored, start=await copy.partition(0).read_point())
