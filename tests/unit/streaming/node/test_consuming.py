@@ -360,7 +360,7 @@ async def test_out_of_range_is_said_and_beyond_the_tail_only_by_the_owner() -> N
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         assert refused.refusal.earliest == 1, "where the channel begins"
         refused = await consuming.subscribe(3, start=at(StartForm.SEQ, 1, term=2))
-        assert is_class(refused, ErrorCode.MOVED)
+        assert is_class(refused, ErrorCode.OUT_OF_RANGE), "no leader has had that term"
         new = await cluster.node("n2")
         await cluster.assign(new)
         refused = await consuming.subscribe(4, start=at(StartForm.SEQ, ack.seq + 10))
