@@ -9,13 +9,15 @@ from collections import deque
 class ByteSemaphore:
     """A semaphore that counts bytes, and admits its waiters in order of arrival.
 
-    When no bytes are taken, it admits an item of any size.
+    When no bytes are taken, it admits an item of any size. So it does once after ``ready``, which
+    cannot know the size of the item that follows.
     """
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.taken_bytes = 0
         self._refused_bytes = 0  # the largest item refused since the last call of ``ready``
+        self._is_promised = False
         self._line: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def take(self, size_bytes: int) -> bool:
@@ -25,15 +27,33 @@ class ByteSemaphore:
         self.taken_bytes += size_bytes
         return True
 
-    def refuse(self, size_bytes: int) -> None:
-        """Note that an item of this size was refused, so that ``ready`` waits until it fits."""
+    def take_or_refuse(self, size_bytes: int) -> bool:
+        """Do the same as ``take``, but keep a promise, or else note the size for ``ready``."""
+        if self.take(size_bytes):
+            return True
+        if self._is_promised and not self._line:
+            self._is_promised = False
+            self.taken_bytes += size_bytes
+            return True
         self._refused_bytes = max(self._refused_bytes, size_bytes)
+        return False
+
+    @property
+    def is_contended(self) -> bool:
+        """Whether others wait, whom no item may overtake."""
+        return bool(self._line)
+
+    def promise(self) -> None:
+        """Let the next item that does not fit in anyway, unless others are waiting by then."""
+        self._is_promised = True
 
     async def ready(self) -> None:
-        """Wait until the largest refused item would fit."""
+        """Wait until the largest refused item would fit, and nobody else waits."""
         size_bytes, self._refused_bytes = self._refused_bytes, 0
         await self.enter(size_bytes)
         self.leave(size_bytes)
+        while self._line:
+            await self.enter(0)
 
     async def enter(self, size_bytes: int) -> None:
         """Acquire the bytes, waiting in line if needed. Cancellation: nothing is acquired."""

@@ -149,6 +149,11 @@ class PartitionedProducer(Producer):
     async def ready(self) -> None:
         """See ``Producer``: all partitions have room."""
         await together(Producer.ready, self._parts)
+        # Other tasks have run since the first partitions were ready.
+        while busy := [part for part in self._parts if part.session.room.is_contended]:
+            await Producer.ready(busy[0])
+        for part in self._parts:
+            part.session.room.promise()
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """See ``Producer``."""

@@ -265,8 +265,7 @@ class Producer:
                 f"{as_message(message)!r} is too large to be submitted: use send()"
             )
         size_bytes = self.check_batch([message])
-        if not session.room.take(size_bytes):
-            session.room.refuse(size_bytes)
+        if not session.room.take_or_refuse(size_bytes):
             text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
             raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
         future: asyncio.Future[Any] = self._put([message], size_bytes, is_open=True)
@@ -278,10 +277,14 @@ class Producer:
         await self.session.flush()
 
     async def ready(self) -> None:
-        """Wait until the queue has room. If the producer has ended, raise the reason."""
+        """Wait until the queue has room. If the producer has ended, raise the reason.
+
+        A ``submit`` directly after it never raises ``Overloaded``, whatever the message's size.
+        """
         session = self.session
         await session.room.ready()
         session.check()
+        session.room.promise()
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """Return a transaction, to use in ``async with``.
