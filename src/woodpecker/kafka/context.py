@@ -12,9 +12,10 @@ from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.encoded_topics import EncodedTopics
 from woodpecker.kafka.limit_log import LimitLog
-from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Queues, Topics, Transactions
+from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Topics, Transactions
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
+from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.share_session import ShareSessions
 from woodpecker.kafka.topic_ids import Identified
 from woodpecker.kafka.topic_matching import TopicMatcher

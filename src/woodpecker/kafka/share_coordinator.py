@@ -10,7 +10,8 @@ from weakref import WeakKeyDictionary
 
 from woodpecker.kafka.groups.share import as_consumers, starts_of
 from woodpecker.kafka.groups.values import LiveGroup
-from woodpecker.kafka.ports import KafkaRefusal, Queues, ShareLog
+from woodpecker.kafka.ports import KafkaRefusal, ShareLog
+from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from woodpecker.kafka.ports import KafkaRefusal, SharedPartition
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.share_ports import SharedPartition
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.queues.records import Disposition

@@ -20,6 +20,7 @@ from woodpecker.kafka.ports import (
     Topic,
 )
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.groups.records import Group, committed, forgotten, rebalanced
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
@@ -31,6 +32,7 @@ NODE = "node-1"
 class MemoryPartition:
     vcid: int
     leader_epoch: int = 1
+    epochs: LeaderEpochs = field(default_factory=LeaderEpochs)
     batches: list[StoredBatch] = field(default_factory=list)
     start: int = 0
     rules: BatchRules = field(default_factory=BatchRules)

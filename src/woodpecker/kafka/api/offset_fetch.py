@@ -24,6 +24,7 @@ from woodpecker.kafka.wire.groups_api import (
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.leader_epochs import committed_epoch
 from woodpecker.streaming.core.groups.records import Committed
 
 MANY_GROUPS_VERSION, TOPIC_ID_VERSION = 8, 10
@@ -152,12 +153,15 @@ def _group(
         name: {index: offsets.get(vcids.get((name, index), 0)) for index in indexes}
         for name, indexes in asked.items()
     }
-    fetched = _fetched(found, errors)
+    fetched, partitions = _fetched(found, errors), {one.name: one.partitions for one in topics}
     for topic in fetched:
         for one in topic.partitions:
             vcid = vcids.get((topic.name, one.partition_index), 0)
             if vcid in offsets and offsets[vcid] is None:
                 one.error_code = Error.UNSTABLE_OFFSET_COMMIT
+            elif vcid in offsets:
+                first = partitions[topic.name][one.partition_index].first_epoch
+                one.committed_leader_epoch = committed_epoch(one.committed_leader_epoch, first)
     return FetchedGroup(group_id=request.group_id, topics=fetched)
 
 

@@ -29,6 +29,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.leader_epochs import end_of_deleted
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 # These ask about tiered storage. As in a Kafka without it, everything is local and nothing is tiered.
@@ -117,7 +118,7 @@ async def _fill(
 async def leader_epochs(
     context: RequestContext, request: LeaderEpochRequest
 ) -> LeaderEpochResponse:
-    """Report the log end for every epoch, unless a restore or a loss has truncated the log since."""
+    """Report the log end for every epoch, unless a deletion, a restore or a loss has cut it off."""
     asked = [(topic.topic, one) for topic in request.topics for one in topic.partitions]
     answers = iter(await in_pool(lambda one: _epoch_end(context, *one), asked, ENDS_AT_ONCE))
     topics = []
@@ -135,6 +136,8 @@ async def _epoch_end(
         partition = await open_partition(context, Action.READ_OFFSETS, topic, asked.partition)
         if asked.leader_epoch > partition.leader_epoch:
             answer.error_code = Error.UNKNOWN_LEADER_EPOCH
+        elif (end := end_of_deleted(asked.leader_epoch, partition.epochs.first)) is not None:
+            answer.leader_epoch, answer.end_offset = end
         else:
             cut = partition.end_of_epoch(asked.leader_epoch)
             answer.end_offset = await partition.end_offset() if cut is None else cut

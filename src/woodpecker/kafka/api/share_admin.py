@@ -9,8 +9,9 @@ from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, sees_
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, QueueProgress, Topic
+from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.share_coordinator import RunningShareGroup
+from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error

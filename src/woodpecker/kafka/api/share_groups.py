@@ -22,8 +22,9 @@ from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
 from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase
-from woodpecker.kafka.ports import KafkaRefusal, Queues, is_name
+from woodpecker.kafka.ports import KafkaRefusal, is_name
 from woodpecker.kafka.share_coordinator import RunningShareGroup
+from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
 from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire.consumer_groups_api import (

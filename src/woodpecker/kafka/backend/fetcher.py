@@ -24,6 +24,7 @@ from woodpecker.kafka.ports import StoredBatch
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
+from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.channel_reader import delivery_of
@@ -78,11 +79,11 @@ class Found(Struct, kw_only=True):
 class BatchFetcher:
     """Finds the record batches of one partition by offset."""
 
-    def __init__(self, leader: PchannelLeader, view: PartitionView, epoch_base: int) -> None:
+    def __init__(self, leader: PchannelLeader, view: PartitionView, epochs: LeaderEpochs) -> None:
         self._leader = leader
         self._view = view
-        self._epoch_base = epoch_base
-        self._leader_epoch = epoch_base + leader.term
+        self._epochs = epochs
+        self._leader_epoch = epochs.of(leader.term)
 
     def newest(self, offset: int, *, committed: bool) -> StoredBatch | None:
         """Return the partition's last batch, if it begins at ``offset`` and goes out as it came."""
@@ -131,7 +132,7 @@ class BatchFetcher:
         """Add the batches that go out as they came, and return the slot of the first other one."""
         leader, vcid = self._leader, self._view.vcid
         plain_from = self._plain_from(committed=found.is_committed)
-        epoch, batches = self._epoch_base + leader.term, leader.tail.from_offset(vcid, found.next)
+        epoch, batches = self._leader_epoch, leader.tail.from_offset(vcid, found.next)
         for number, seq, first, end, content in islice(batches, BATCHES_MAX_COUNT):
             if first >= found.end:
                 break
@@ -232,7 +233,7 @@ class BatchFetcher:
 
     def _as_stored(self, batch: LogBatch, count: int) -> StoredBatch:
         column, data = batch.meta.column, batch.messages.payloads[0]
-        epoch = self._epoch_base + column.term
+        epoch = self._epochs.of(column.term)
         return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
     async def _from_log(self, batch: LogBatch, count: int) -> StoredBatch:
@@ -244,13 +245,13 @@ class BatchFetcher:
             where = f"seq {batch.meta.seq}"
             text = f"{len(whole.messages)} messages at {where}, counted are {count}"
             raise Corrupt(text, where=where)
-        epoch = self._epoch_base + column.term
+        epoch = self._epochs.of(column.term)
         budget = WorkBudget(self._leader.context.scheduler)
         data = await budget.run(packing(whole.messages, column.offset, whole.ticks, epoch))
         return StoredBatch(base_offset=column.offset, leader_epoch=epoch, count=count, data=data)
 
     async def _from_entry(self, entry: Entry) -> StoredBatch:
-        epoch = self._epoch_base + entry.term
+        epoch = self._epochs.of(entry.term)
         if entry.kind == KAFKA:
             data = entry.payloads[0]
         else:

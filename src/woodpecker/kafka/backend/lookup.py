@@ -16,6 +16,7 @@ from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core import records, refusals
+from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs, epochs_of
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
@@ -57,7 +58,7 @@ class _Led:
 class _Known:
     vcid: int
     pchannel: str  # the holder at the time of the lookup
-    epoch: int
+    epochs: LeaderEpochs
     read_ms: float
 
 
@@ -114,7 +115,7 @@ class LedPartitions:
         # A repair may have made the record again, with another epoch than the one that is known here.
         newest = self._catalog.copy.channels.get(records.partition_name(topic, index))
         if newest is not None and newest.vcid == known.vcid:
-            partition.set_epoch_base(newest.epoch)
+            partition.set_epochs(epochs_of(newest))
         return partition
 
     def leader_of(self, topic: str, index: int) -> PchannelLeader:
@@ -126,7 +127,7 @@ class LedPartitions:
         found = await self.channel(topic, index, self._is_served)
         self._forget_deleted()
         known = _Known(
-            found.vcid, self._holder(found), found.epoch, self._node.runtime.monotonic_ms()
+            found.vcid, self._holder(found), epochs_of(found), self._node.runtime.monotonic_ms()
         )
         self._known[topic, index] = known
         return known
@@ -233,7 +234,7 @@ class LedPartitions:
             leader.on_change.append(self._forget_open)
         if known.vcid not in led.partitions:
             led.partitions[known.vcid] = LedPartition(
-                leader, known.vcid, led.producing, led.log, known.epoch, self._max_bytes
+                leader, known.vcid, led.producing, led.log, known.epochs, self._max_bytes
             )
         return led.partitions[known.vcid]
 

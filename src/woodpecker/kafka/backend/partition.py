@@ -31,6 +31,7 @@ from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records
+from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.channels.topic_attributes import (
     LONG_MAX,
     active_settings,
@@ -55,12 +56,7 @@ T = TypeVar("T")
 
 
 class LedPartition:
-    """Writes and reads one channel as a partition, during one term and on one event loop.
-
-    Args:
-        epoch_base: Is added to the term, so that the leader epoch of a partition never falls, even
-            if its topic is deleted and recreated.
-    """
+    """Writes and reads one channel as a partition, during one term and on one event loop."""
 
     def __init__(
         self,
@@ -68,7 +64,7 @@ class LedPartition:
         vcid: int,
         appender: BatchAppender,
         log: LogState,
-        epoch_base: int,
+        epochs: LeaderEpochs,
         default_max_bytes: int,
     ) -> None:
         self.vcid = vcid
@@ -88,17 +84,17 @@ class LedPartition:
         self._is_only_compacted = False
         self.start = 0
         self.follow_start()
-        self.set_epoch_base(epoch_base)
+        self.set_epochs(epochs)
 
     def follow_start(self) -> None:
         """Update ``start``, which every Produce response reads."""
         if self._sequenced.has_partition(self.vcid):
             self.start = max(self.start, self._leader.starts.durable(self.vcid).offset)
 
-    def set_epoch_base(self, epoch_base: int) -> None:
-        """Set what is added to the term to get the leader epoch."""
-        self.leader_epoch = epoch_base + self._leader.term
-        self._fetcher = BatchFetcher(self._leader, self._view, epoch_base)
+    def set_epochs(self, epochs: LeaderEpochs) -> None:
+        """Set how terms become leader epochs."""
+        self.epochs, self.leader_epoch = epochs, epochs.of(self._leader.term)
+        self._fetcher = BatchFetcher(self._leader, self._view, epochs)
 
     @property
     def is_current(self) -> bool:
@@ -155,7 +151,7 @@ class LedPartition:
 
     def end_of_epoch(self, leader_epoch: int) -> int | None:
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
-        term = self._leader.term - (self.leader_epoch - leader_epoch)
+        term = leader_epoch - self.epochs.base
         return self._leader.history.end_of_term(term, self.vcid) if leader_epoch >= 0 else None
 
     @property

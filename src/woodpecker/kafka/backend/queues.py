@@ -13,7 +13,8 @@ from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
-from woodpecker.kafka.ports import KafkaRefusal, QueueProgress, Topic
+from woodpecker.kafka.ports import KafkaRefusal, Topic
+from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.share_settings import (
     DELIVERY_LIMIT,
     EARLIEST,
@@ -185,7 +186,7 @@ class ShareQueues:
         try:
             leader = self._partitions.leader_of(topic, index)
             queue = await leader.queues.open(vcid, group)
-            return QueueWorker(leader, queue, topic, partition.leader_epoch - leader.term)
+            return QueueWorker(leader, queue, topic, partition.epochs)
         except refusals.Refused as error:
             raise refused(error.refusal) from error
 

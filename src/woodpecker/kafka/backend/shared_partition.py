@@ -9,11 +9,13 @@ from itertools import chain
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.refusals import refused
-from woodpecker.kafka.ports import KafkaRefusal, Taken
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.share_ports import Taken
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.queues.rules import Blame, Loss
 from woodpecker.streaming.core.queues.spans import Range, merged
@@ -31,18 +33,16 @@ def _ignore(_count: int, _size_bytes: int) -> None:
 
 
 class QueueWorker:
-    """Collects the messages that a queue locks for one session, as Kafka's record batches.
+    """Collects the messages that a queue locks for one session, as Kafka's record batches."""
 
-    Args:
-        epoch_base: Is added to a term to give a leader epoch.
-    """
-
-    def __init__(self, leader: PchannelLeader, queue: Queue, topic: str, epoch_base: int) -> None:
+    def __init__(
+        self, leader: PchannelLeader, queue: Queue, topic: str, epochs: LeaderEpochs
+    ) -> None:
         self.topic = topic
         self.ended: KafkaRefusal | None = None
         self._leader = leader
         self._queue = queue
-        self._epoch_base = epoch_base
+        self._epochs = epochs
         self._handouts: list[Handout] = []
         self._on_change: Callable[[int, int], None] = _ignore
         self._offered_bytes = 0
@@ -168,7 +168,7 @@ class QueueWorker:
 
     def _records_of(self, handout: Handout) -> Sequence[Part]:
         chunk = handout.chunk
-        epoch = self._epoch_base + chunk.term
+        epoch = self._epochs.of(chunk.term)
         if chunk.record_batch is not None:
             head = head_with(chunk.offset, epoch, chunk.record_batch)
             return head, memoryview(chunk.record_batch)[len(head) :]

@@ -12,6 +12,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.coordinator.pchannels import Pchannels
+from woodpecker.streaming.core.channels.leader_epochs import epochs_after, epochs_of
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.cluster.balance import alternate_zones
 from woodpecker.streaming.core.cluster.placement import deal, logs_in_use
@@ -223,8 +224,8 @@ class Placing:
         pchannels = self._pchannels()
         if before is None or before.pchannel not in pchannels:
             return 0
-        told = before.epoch + pchannels[self.holder(before)].term
-        return max(0, told + 1 - term)
+        last = epochs_of(before).of(pchannels[self.holder(before)].term)
+        return epochs_after(last, term).base
 
 
 def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:
