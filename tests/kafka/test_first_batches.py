@@ -1,12 +1,16 @@
-"""Real clients keep every message when a leader does not know their producer [C770]."""
+"""Real clients keep every message when a leader does not know their producer [C770, C772]."""
 
 import asyncio
+import os
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer
 from kafka import KafkaProducer
+from tests.kafka.conftest import node_with
+from tests.processes import running_async
 
 import woodpecker as wp
 from woodpecker.host.ports import free_port
@@ -69,9 +73,9 @@ async def all_values():
 async def test_a_first_batch_that_another_leader_refused_is_not_lost(served, monkeypatch):
     put, refused = ProduceHandler._put, []
 
-    def refuse_the_first_and_forget_it(self, name, partition, data, head, *more):
+    def refuse_the_first_and_forget_it(self, name, partition, data, head, *more, **options):
         if refused:
-            return put(self, name, partition, data, head, *more)
+            return put(self, name, partition, data, head, *more, **options)
         refused.append(head.sequence)
         return self._refused(KafkaRefusal(Error.NOT_LEADER_OR_FOLLOWER, "it has moved"))
 
@@ -93,3 +97,23 @@ async def test_a_producer_without_a_session_goes_on(served, produce):
 
     await produce(broker, all_values, after_a_recreation)
     assert await stored(client) == VALUES
+
+
+@pytest.mark.parametrize("kind", ["plain", "transactional"])
+async def test_kafkajs_loses_nothing_if_one_partition_of_its_calls_has_no_session(served, kind):
+    broker, client = served
+    for name in "kept", "renewed":
+        await client.create_channel(name)
+    env = os.environ | await asyncio.to_thread(node_with, "kafkajs@2.2.4")
+    argv = "node", Path(__file__).with_name("overlapping_calls.js"), broker, kind
+    async with running_async(argv, env=env, stdin=asyncio.subprocess.PIPE) as process:
+        assert await process.stdout.readline() == b"sent\n"
+        await client.delete_channel("renewed")
+        await client.create_channel("renewed")
+        process.stdin.write(b"\n")
+        assert await process.stdout.readline() == b"sent\n"
+    # A transaction's commit is answered before its messages are visible.
+    for name, expected in ("kept", [*VALUES, b"first"]), ("renewed", VALUES):
+        reader = aiter((await client.open_channel(name)).consume("earliest"))
+        assert sorted([bytes((await anext(reader)).payload) for _ in expected]) == expected
+        await reader.aclose()

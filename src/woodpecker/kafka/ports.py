@@ -16,6 +16,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
+from woodpecker.codec.kafka_records import BatchHead
 from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
@@ -250,6 +251,7 @@ class NewBatch(Struct, frozen=True):
         newest_ms: The newest create time, which is at least that of the first record.
         producer_id: -1 if the producer is not idempotent. Epoch and sequence then mean nothing.
         sequence: The sequence number of the first record.
+        is_checked: Whether ``Partition.check_order`` has just let it pass.
         verified: What the coordinator of ``transactional_id`` said, if it was asked [C68].
     """
 
@@ -259,6 +261,7 @@ class NewBatch(Struct, frozen=True):
     producer_id: int = -1
     producer_epoch: int = -1
     sequence: int = -1
+    is_checked: bool = False
     transactional_id: str | None = None
     verified: Verified | Refusal | None = None
 
@@ -373,6 +376,13 @@ class Partition(Protocol):
         Raises:
             KafkaRefusal: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
                 INVALID_PRODUCER_EPOCH, INVALID_TIMESTAMP, MESSAGE_TOO_LARGE or REQUEST_TIMED_OUT.
+        """
+
+    def check_order(self, head: BatchHead, connection: Connection) -> None:
+        """Refuse a batch now if ``produce`` would, because it may overtake an older one [C770].
+
+        Raises:
+            KafkaRefusal: LEADER_NOT_AVAILABLE. The retry of the producer's oldest batch passes.
         """
 
     @property

@@ -73,6 +73,9 @@ class MemoryPartition:
             bell()
         return BatchOutcome(connection, is_done=True, offset=self.results[key])
 
+    def check_order(self, head, connection):
+        pass
+
     def read_rates(self):
         return ()
 

@@ -57,6 +57,7 @@ from woodpecker.streaming.core.offsets import comes_after
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
+from woodpecker.streaming.core.write.kafka_admission import UNDIVIDED_UNTIL_VERSION
 from woodpecker.streaming.node.quotas import Account
 
 # A batch that arrives later than this was sent after its client had seen the refusal.
@@ -69,6 +70,9 @@ STALLED_STEP_MS = 50
 PERMITTED_MAX_COUNT = 10_000  # topics, for each connection
 
 _IS_DONE, _ERROR = attrgetter("is_done"), attrgetter("error")
+
+# A batch's partition and header once it may be written, or else its refusal.
+_Prepared = tuple[Partition, BatchHead] | BatchOutcome
 
 
 class _Transaction(Struct, frozen=True):
@@ -128,7 +132,11 @@ class ProduceHandler:
         if any(map(self._needs_wait, partitions, batches, heads)):
             return False
         call.partitions = partitions
-        call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
+        if len(batches) > 1 and envelope.header.version <= UNDIVIDED_UNTIL_VERSION:
+            prepared = [*zip(partitions, heads, strict=True)]
+            call.outcomes = self._put_prepared(call, envelope.names, prepared)
+        else:
+            call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
         if has_limits and _is_over_quota(partitions):
             self._charge_share(call)
         return True
@@ -152,10 +160,7 @@ class ProduceHandler:
         batches = list(zip(names, call.batches, strict=True))
         prepared = [await self._prepare(call, name, data, by_id) for name, data in batches]
         call.partitions = [None if isinstance(one, BatchOutcome) else one[0] for one in prepared]
-        call.outcomes = [
-            one if isinstance(one, BatchOutcome) else self._put(name, one[0], data, one[1], txn)
-            for one, (name, data) in zip(prepared, batches, strict=True)
-        ]
+        call.outcomes = self._put_prepared(call, names, prepared, txn)
         if _is_over_quota(call.partitions) or has_waited:
             self._charge_share(call)
 
@@ -183,7 +188,7 @@ class ProduceHandler:
 
     async def _prepare(
         self, call: ProduceCall, name: tuple[str, int], data: bytes, by_id: TopicsById | None
-    ) -> tuple[Partition, BatchHead] | BatchOutcome:
+    ) -> _Prepared:
         """Return a batch's partition and header once it may be written, or else its refusal."""
         envelope = call.envelope
         if envelope.acks not in (0, *DURABLE):
@@ -247,9 +252,35 @@ class ProduceHandler:
         is_owed = epoch == head.producer_epoch and self._context.runtime.monotonic_ms() < until_ms
         return sequence if is_owed else head.sequence
 
+    def _put_prepared(
+        self, call: ProduceCall, names: Sequence[tuple[str, int]], prepared: Sequence[_Prepared],
+        txn: _Transaction | KafkaRefusal | None = None,
+    ) -> list[Outcome]:  # fmt: skip
+        """Give the batches to their partitions, or refuse them all if KafkaJS needs that [C772]."""
+        is_undivided = len(names) > 1 and call.envelope.header.version <= UNDIVIDED_UNTIL_VERSION
+        if is_undivided and (refusal := self._refusal_of_order(prepared)):
+            return [one if isinstance(one, BatchOutcome) else refusal for one in prepared]
+        return [
+            one
+            if isinstance(one, BatchOutcome)
+            else self._put(name, one[0], data, one[1], txn, is_checked=is_undivided)
+            for one, name, data in zip(prepared, names, call.batches, strict=True)
+        ]
+
+    def _refusal_of_order(self, prepared: Sequence[_Prepared]) -> BatchOutcome | None:
+        refusal = None
+        # Each partition is asked, so that one retry satisfies all of them.
+        for one in prepared:
+            try:
+                if not isinstance(one, BatchOutcome):
+                    one[0].check_order(one[1], self._connection)
+            except KafkaRefusal as error:
+                refusal = refusal or self._refused(error)
+        return refusal
+
     def _put(
-        self, name: tuple[str, int], partition: Partition, data: bytes,
-        head: BatchHead, txn: _Transaction | KafkaRefusal | None = None,
+        self, name: tuple[str, int], partition: Partition, data: bytes, head: BatchHead,
+        txn: _Transaction | KafkaRefusal | None = None, *, is_checked: bool = False,
     ) -> Outcome:  # fmt: skip
         """Check a batch against its topic's settings, and give it to its partition."""
         try:
@@ -265,6 +296,7 @@ class ProduceHandler:
                 head.producer_id,
                 head.producer_epoch,
                 head.sequence,
+                is_checked,
             )
             if head.attributes & TRANSACTIONAL:
                 batch = _in_transaction(batch, txn, partition.vcid)

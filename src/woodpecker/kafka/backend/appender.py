@@ -45,6 +45,8 @@ class Sent(BatchOutcome, kw_only=True):
     Attributes:
         ahead_max_ms: as for ``validate_records``.
         accounts: the quotas of its partition, from whose spare bytes its size was taken.
+        checked: its epoch and sequence number, if ``check_order`` has let it pass. It may then start
+            a session, because its own may have been evicted since, even by its own request [C772].
     """
 
     vcid: int
@@ -52,6 +54,7 @@ class Sent(BatchOutcome, kw_only=True):
     records: Records
     ahead_max_ms: int
     accounts: Accounts
+    checked: tuple[int, int] | None = None
 
 
 class _QuotaRefusals(dict[Accounts, Refusal | None]):
@@ -92,6 +95,19 @@ class BatchAppender:
         if not self._gathered:
             self._loop.call_soon(self.write_gathered)
         self._gathered.append(sent)
+
+    def check_order(self, vcid: int, records: Records, connection: Connection) -> None:
+        """Refuse a batch before it is put, if it may overtake an older one. Raises: KafkaRefusal."""
+        key = vcid, records.producer
+        if self._sequenced.may_overtake(vcid, records, connection.refused.get(key)) is None:
+            return
+        # The older batch may have been gathered in this very turn.
+        self.write_gathered()
+        if refusal := self._sequenced.may_overtake(vcid, records, connection.refused.get(key)):
+            self._leader.counts.refused(refusal)
+            self._leader.check_ownership_if_stale()
+            _hold_back(connection, vcid, records, refusal)
+            raise refused(refusal)
 
     def write_gathered(self) -> None:
         """Write the gathered batches, as far as the log has room for them."""
@@ -139,10 +155,10 @@ class BatchAppender:
             with sequencer.kafka_turn(len(batches), totals[-1], now, answer) as write:
                 for sent in batches:
                     records, held = sent.records, sent.connection.refused
+                    held_back = held.get((sent.vcid, records.producer)) if held else None
                     judged = validate(
-                        sent.vcid, records, tick=tick,
+                        sent.vcid, records, tick=tick, held_back=held_back or sent.checked,
                         over_quota=over_quota[sent.accounts] if sent.accounts else None,
-                        held_back=held.get((sent.vcid, records.producer)) if held else None,
                         ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us, session_room=room,
                     )  # fmt: skip
                     if judged is not records:
@@ -211,10 +227,12 @@ class BatchAppender:
         if isinstance(why, Again):
             leader.counts.repeat()
             sent.offset = why.offset
+            # It will not come again, so nothing may wait for it once the session is evicted.
+            sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
             self._sequencer.after_all(partial(self._answer_repeat, sent), is_repeat=True)
         elif isinstance(why, Refuse):
             leader.counts.refused(why.refusal)
-            self._hold_back(sent, why.refusal)
+            _hold_back(sent.connection, sent.vcid, sent.records, why.refusal)
             self._spawn(self._refuse_when_sure(sent, why), "refuse a Kafka batch")
         elif isinstance(why, Rejected):
             self._refuse([sent], why.refusal)
@@ -234,7 +252,7 @@ class BatchAppender:
     def _make_wait(self, sent: Sent, refusal: Refusal) -> None:
         """Refuse a batch that cannot start a session yet [C694]. The caller finishes it."""
         self._leader.counts.refused(refusal)
-        self._hold_back(sent, refusal)
+        _hold_back(sent.connection, sent.vcid, sent.records, refusal)
         sent.error = refused(refusal)
 
     def _may_wait_for_space(self, now_ms: float) -> bool:
@@ -279,20 +297,20 @@ class BatchAppender:
 
     def _refuse(self, batches: list[Sent], refusal: Refusal) -> None:
         for sent in batches:
-            self._hold_back(sent, refusal)
+            _hold_back(sent.connection, sent.vcid, sent.records, refusal)
             sent.error = refused(refusal)
         _finish(batches)
 
-    def _hold_back(self, sent: Sent, refusal: Refusal) -> None:
-        """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
-        records, held = sent.records, sent.connection.refused
-        if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
-            return
-        key = sent.vcid, records.producer
-        epoch, sequence = held.get(key, (-inf, 0))
-        is_older = epoch == records.epoch and comes_after(sequence, records.sequence)
-        if epoch < records.epoch or is_older:
-            held[key] = records.epoch, records.sequence
+
+def _hold_back(connection: Connection, vcid: int, records: Records, refusal: Refusal) -> None:
+    """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
+    if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
+        return
+    key = vcid, records.producer
+    epoch, sequence = connection.refused.get(key, (-inf, 0))
+    is_older = epoch == records.epoch and comes_after(sequence, records.sequence)
+    if epoch < records.epoch or is_older:
+        connection.refused[key] = records.epoch, records.sequence
 
 
 def _next_turn(gathered: list[Sent]) -> tuple[list[Sent], list[int]]:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
-from woodpecker.codec.kafka_records import OpenBatch, read_head, valid_time
+from woodpecker.codec.kafka_records import BatchHead, OpenBatch, read_head, valid_time
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender, Sent
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
@@ -146,8 +146,18 @@ class LedPartition:
             connection, vcid=self.vcid, batch=batch, records=records,
             ahead_max_ms=self._ahead_max_ms, accounts=self.accounts,
         )  # fmt: skip
+        if batch.is_checked:
+            sent.checked = batch.producer_epoch, batch.sequence
         self._appender.put(sent)
         return sent
+
+    def check_order(self, head: BatchHead, connection: Connection) -> None:
+        """Refuse a batch now if ``produce`` would for its order [C770]. Raises: KafkaRefusal."""
+        records = Records(
+            count=head.count, size_bytes=0, newest_ms=-1,
+            producer=head.producer_id, epoch=head.producer_epoch, sequence=head.sequence,
+        )  # fmt: skip
+        self._appender.check_order(self.vcid, records, connection)
 
     def end_of_epoch(self, leader_epoch: int) -> int | None:
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""

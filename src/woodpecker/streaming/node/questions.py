@@ -23,7 +23,7 @@ from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified, needs_check, number_of_write
 from woodpecker.streaming.core.write.admission import Refuse, trim_refusal
-from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
+from woodpecker.streaming.core.write.kafka_admission import Again, may_overtake, validate_records
 from woodpecker.streaming.node.quotas import Accounts, Quotas
 from woodpecker.streaming.node.sequencer import Sequencer
 
@@ -127,6 +127,12 @@ class SequencedState:
     def records_validator(self) -> ValidateRecords:
         """Return a function that judges a Kafka batch by all that was sequenced before the call."""
         return partial(validate_records, self._fold)
+
+    def may_overtake(
+        self, vcid: int, records: Records, held_back: tuple[int, int] | None
+    ) -> Refusal | None:
+        """Return the refusal for a Kafka batch that would start a session too early [C770]."""
+        return may_overtake(self._fold, vcid, records, held_back)
 
     def transaction_of_write(
         self, vcid: int, who: Holder, verified: Verified | Refusal | None, monotonic_us: int

@@ -83,6 +83,10 @@ class KafkaProducerTable(Table[int, bytes]):
         row = self.get(vcid * _STRIDE + producer)
         return None if row is None else _decode(row)[1]
 
+    def has(self, vcid: int, producer: int) -> bool:
+        """Return whether a producer has a session in a channel."""
+        return vcid * _STRIDE + producer in self
+
     def in_channels(self, vcids: Container[int]) -> Iterator[list[SessionRow]]:
         """Yield the sessions of some channels in small portions, longest idle first.
 

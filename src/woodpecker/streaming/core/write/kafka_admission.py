@@ -9,6 +9,10 @@ order on one connection, ``held_back`` makes later batches wait for one that was
 has refused before. A client may send a new batch while an earlier one is with the old leader, but
 it retries its oldest batch first.
 
+[C772] That refusal never divides a request of KafkaJS. After any error, this client takes back the
+sequence numbers of all partitions in the request and gives them to its next call, which would then
+look like a repeat wherever the request was written.
+
 [C694] A producer that has to wait for its session is told so at once. That says nothing about the
 log, so it needs neither a durable write nor a proof of ownership.
 """
@@ -26,6 +30,9 @@ from woodpecker.streaming.core.write.session_room import crowding
 # A record with a create time far ahead of our clock would match all later lookups by time.
 AHEAD_MS = 3_600_000
 BATCH_MAX_BYTES = 16 << 20
+# Nothing else in a request tells KafkaJS from other clients. Those with newer versions of Produce may
+# have thousands of partitions in each request, and would starve if any one could hold up the rest.
+UNDIVIDED_UNTIL_VERSION = 7
 TOO_LARGE, BAD_TIME = "too large", "bad time"  # reasons of INVALID
 _NOT_COUNTED = Refusal(
     kind=ErrorCode.LATER,
@@ -100,14 +107,35 @@ def _reason_to_wait(
     """Return why a batch may not start a session now. A channel that is gone is refused later."""
     if vcid not in fold.vchannels:
         return None
+    if refusal := _behind_refused(records, held_back):
+        return refusal
+    if (held := crowding(fold, vcid, tick=tick, memory_room=room)) is not None:
+        return _crowded(fold, vcid, held)
+    return _not_retried(records, held_back)
+
+
+def may_overtake(
+    fold: Fold, vcid: int, records: Records, held_back: tuple[int, int] | None
+) -> Refusal | None:
+    """Return the refusal for a batch that would start a session ahead of an older one [C770]."""
+    if records.producer < 0 or vcid not in fold.vchannels:
+        return None
+    if fold.kafka_sessions.has(vcid, records.producer):
+        return None
+    return _behind_refused(records, held_back) or _not_retried(records, held_back)
+
+
+def _behind_refused(records: Records, held_back: tuple[int, int] | None) -> Refusal | None:
     if held_back and held_back[0] == records.epoch and comes_after(records.sequence, held_back[1]):
         text = (
             f"Kafka producer {records.producer}: sequence {held_back[1]} was refused temporarily "
             "and must be sent again first"
         )
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)
-    if (held := crowding(fold, vcid, tick=tick, memory_room=room)) is not None:
-        return _crowded(fold, vcid, held)
+    return None
+
+
+def _not_retried(records: Records, held_back: tuple[int, int] | None) -> Refusal | None:
     if records.sequence and held_back != (records.epoch, records.sequence):
         text = (
             f"Kafka producer {records.producer} is not known here and begins at sequence "
