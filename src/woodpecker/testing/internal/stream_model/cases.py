@@ -10,8 +10,10 @@ from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.defaults import TOPIC_DEFAULTS
+from woodpecker.testing.internal.stream_model.first_batches import FIRST_BATCHES
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.growth import GROWTH
+from woodpecker.testing.internal.stream_model.leader_epochs import LEADER_EPOCHS
 from woodpecker.testing.internal.stream_model.logins import LOGINS
 from woodpecker.testing.internal.stream_model.mirrors import MIRRORS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
@@ -39,6 +41,8 @@ PARTS = (
     GROUPS,
     CONSUMERS,
     RECORDS,
+    FIRST_BATCHES,
+    LEADER_EPOCHS,
     COMPACTED,
     TOPIC_DEFAULTS,
     GROWTH,
