@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Protocol
 
@@ -98,6 +98,10 @@ async def _newest_level() -> int:
     return LEVEL
 
 
+async def _no_wait(_leaders: Iterable[str]) -> bool:
+    return False
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and the settings.
@@ -106,6 +110,7 @@ class RequestContext:
     ``has_newest_level`` returns whether that is known to be the highest level of this version.
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
+    ``wait_for_leaders`` waits for missing leaders right after the start, and returns whether it did.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
     ``identified`` caches the topics that Produce and Fetch have named by id, for all connections.
     """
@@ -128,6 +133,7 @@ class RequestContext:
     has_newest_level: Callable[[], bool] = lambda: False
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
+    wait_for_leaders: Callable[[Iterable[str]], Awaitable[bool]] = _no_wait
     has_stepped_aside: Callable[[], bool] = lambda: False
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     scheduler: Scheduler = field(default_factory=Scheduler)

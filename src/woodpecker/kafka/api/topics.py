@@ -73,11 +73,30 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
-    """Describe brokers and topics, creating missing topics if client and settings allow it."""
+    """Describe brokers and topics, creating missing topics if client and settings allow it.
+
+    A member that is starting waits for missing leaders. librdkafka would keep a response without
+    them, and its admin client would not ask again.
+    """
+    shown: list[Topic] = []
+    response = await _metadata(context, request, shown)
+    if await context.wait_for_leaders(one.leader for topic in shown for one in topic.partitions):
+        return await _metadata(context, request, [])
+    return response
+
+
+async def _metadata(
+    context: RequestContext, request: MetadataRequest, shown: list[Topic]
+) -> MetadataResponse:
+    """Return the response, and add the topics that it describes to ``shown``."""
     version = context.session.version
     brokers = await context.brokers.all(context.session.listener)
     placement = Placement(brokers)
-    show = partial(_encoded, context, placement)
+
+    def show(topic: Topic) -> MetadataTopicResponse:
+        shown.append(topic)
+        return _encoded(context, placement, topic)
+
     # Version 0 has no null, and asks for all topics with an empty list.
     if request.topics is None or not (request.topics or version):
         topics = [*map(show, await _all(context))]

@@ -15,7 +15,7 @@ from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.context import Brokers, RequestContext
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.session import KafkaConnectionState
-from woodpecker.streaming.client.connection.moves import Moves
+from woodpecker.streaming.client.connection.moves import FirstLeaders, Moves
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -64,6 +64,7 @@ def start_backend(
         quotas=node.quotas,
         report_producers=node.report_producers,
         since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,
+        wait_for_leaders=FirstLeaders(env.routing, env.runtime, node.node, node.incarnation).wait,
         has_stepped_aside=functools.partial(_has_stepped_aside, node),
         settings=settings,
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Iterable
 from contextlib import suppress
 
 from woodpecker.runtime.runtime import Runtime
@@ -13,6 +14,8 @@ from woodpecker.streaming.client.connection.routing import Routing
 MOVE_MS = 2_000.0
 # Until then, a Kafka client retries often by itself, and should learn soon that the leader has left.
 EARLY_MS = 500.0
+# For this long after a member's start, a log without a leader is probably about to get one.
+STARTING_MS = 5_000.0
 
 
 class Moves:
@@ -60,3 +63,42 @@ class Moves:
             self._leaders = leaders
         self._changed.set()
         self._changed = asyncio.Event()
+
+
+class FirstLeaders:
+    """Lets callers wait for the leaders that logs get right after a member's start.
+
+    Until the coordinator has noticed the start, the map may name the member's previous process.
+    """
+
+    def __init__(self, routing: Routing, runtime: Runtime, node: str, incarnation: str) -> None:
+        self._routing = routing
+        self._runtime = runtime
+        self._node, self._incarnation = node, incarnation
+        self._until_ms = runtime.monotonic_ms() + STARTING_MS
+
+    async def wait(self, leaders: Iterable[str]) -> bool:
+        """Wait if one of these nodes is "" or outdated, and return whether they may have changed."""
+        left_ms = self._until_ms - self._runtime.monotonic_ms()
+        if left_ms <= 0 or not self._missing().intersection(leaders):
+            return False
+        changed = asyncio.Event()
+        watch = self._routing.watch(changed.set)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(left_ms / 1000):
+                    while self._missing():
+                        changed.clear()
+                        await changed.wait()
+        finally:
+            self._routing.unwatch(watch)
+        return True
+
+    def _missing(self) -> set[str]:
+        """Return the names under which the map shows the logs that nobody serves."""
+        owners = [*map(self._routing.owner, self._routing.map.entries)] or [None]
+        return {
+            "" if one is None else one.node
+            for one in owners
+            if one is None or (one.node == self._node and one.incarnation != self._incarnation)
+        }
