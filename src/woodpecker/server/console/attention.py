@@ -192,8 +192,8 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
         if one.status and one.status.slowed_channels:
             yield Need(
                 level=NOTICE,
-                text=f"{slowed_text([one.status])}, because they write faster than {one.node} can "
-                "archive. For more speed, add a member or a worker.",
+                text=f"{slowed_text([one.status])}, because they write faster than {one.node} "
+                "can archive. For more speed, add a member or a worker.",
                 command="woodpecker docs cluster",
             )
 
