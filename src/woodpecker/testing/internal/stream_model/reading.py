@@ -26,6 +26,11 @@ from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs
+from woodpecker.testing.internal.stream_model.whole_batches import (
+    DroppingAllParts,
+    JoiningModel,
+    KeepingParts,
+)
 
 LIMIT = 1 << 40
 PRODUCERS = ("a", "b")
@@ -224,8 +229,17 @@ READ = cases.Part(
     worlds=(
         cases.World(name="logs of up to 5 batches", make=partial(ReadModel, 5)),
         cases.World(name="logs of up to 6 batches", make=partial(ReadModel, 6), is_large=True),
+        cases.World(name="transactions in parts on streams that break", make=JoiningModel),
     ),
     mutants=(
+        cases.Mutant(name="parts are not marked", make=partial(JoiningModel, marks_parts=False)),
+        cases.Mutant(
+            name="parts outlive a stream", make=partial(JoiningModel, consumer=KeepingParts)
+        ),
+        cases.Mutant(
+            name="a break drops a batch that has ended",
+            make=partial(JoiningModel, consumer=DroppingAllParts),
+        ),
         _mutant("suppress by own seq", passes=by_own_seq),
         _mutant("resume at the position, not at its low", read_from=from_done),
         _mutant("progress without low", progress_has_low=False),

@@ -9,10 +9,12 @@ from typing import Any
 
 from woodpecker.streaming.core.backup.ends import Stage
 from woodpecker.streaming.core.backup.history import is_cut_off, term_after_restore
+from woodpecker.streaming.core.values import PartitionId
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.restores.cuts import CutModel, moving
 from woodpecker.testing.internal.stream_model.restores.letters import LettersModel
+from woodpecker.testing.internal.stream_model.restores.origins import GAP, OriginsModel
 from woodpecker.testing.internal.stream_model.restores.positions import PositionsModel
 from woodpecker.testing.internal.stream_model.restores.settling import SettlingModel, is_settled
 from woodpecker.testing.internal.stream_model.restores.survivors import SurvivorModel
@@ -30,6 +32,7 @@ RESTORES = Part(
     name="stream-restores",
     worlds=(
         World(name="a saved position and two restores", make=PositionsModel),
+        World(name="a saved position and three channels", make=OriginsModel),
         World(name="two changes, crashes and a restore", make=SettlingModel, goal=is_settled),
         World(name="dead letters and a restore", make=LettersModel),
         World(name="two transactions and a backup", make=TransactionsModel),
@@ -58,6 +61,20 @@ RESTORES = Part(
             is_cut_off=lambda at, fork: is_cut_off(replace(at, seq=0), fork),
         ),
         _mutant("a restore forgets earlier ones", PositionsModel, copies_forks=False),
+        _mutant(
+            "a position has no vcid",
+            OriginsModel,
+            origin_of=lambda one: PartitionId(0, 0, one.created),
+        ),
+        _mutant(
+            "a position has only a vcid", OriginsModel, origin_of=lambda one: PartitionId(one.vcid)
+        ),
+        _mutant(
+            "an original ends where the restored log begins",
+            OriginsModel,
+            restored_end=lambda one: one.end + GAP,
+        ),
+        _mutant("a restore forgets earlier originals", OriginsModel, inherits=False),
         _mutant(
             "a change of the age sets no mark",
             SettlingModel,
