@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import sys
 
 import pytest
 from tests.compatibility.portable.worker import WORKER
 from tests.docs.conftest import Shell
-from tests.docs.pages import blocks
+from tests.docs.pages import ROOT, blocks
 
 pytestmark = pytest.mark.integration
 
@@ -32,6 +33,12 @@ def test_the_commands(shell: Shell) -> None:
 def test_the_test(woodpecker_kafka) -> None:
     exec(TEST, names := {})
     names["test_orders"](woodpecker_kafka)
+
+
+def test_the_packages_of_the_test_are_named() -> None:
+    lines = re.findall(r"`pip install ([^`]+)`", (ROOT / "README.md").read_text("utf-8"))
+    imported = re.findall(r"^(?:from|import) (\w+)", TEST, re.MULTILINE)
+    assert {"pytest", *imported} <= set(" ".join(lines).replace("-", "_").split())
 
 
 def test_the_service_on_a_directory(shell: Shell) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
+from woodpecker.core.text import counted
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.broker_configs import default_retention
 from woodpecker.kafka.api.dry_run import DryRun
@@ -483,7 +484,7 @@ async def create_partitions(
 async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | None) -> None:
     count = len((await permitted_topic(context, Action.ADD_PARTITIONS, topic.name)).partitions)
     if topic.count <= count:
-        text = f"topic {topic.name} has {count} partitions; the number can only be increased"
+        text = f"topic {topic.name} has {counted(count, 'partition')}; the number can only be increased"
         raise KafkaRefusal(Error.INVALID_PARTITIONS, text)
     if topic.assignments:
         check_replicas([one.broker_ids for one in topic.assignments], topic.count - count)

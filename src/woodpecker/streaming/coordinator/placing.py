@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
+from woodpecker.core.text import counted
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
@@ -150,7 +151,7 @@ class Placing:
             text = f"pchannel {name} is only for channels {which}: name another, or none"
             raise _refused(ErrorCode.INVALID, text)
         if self.counts[name] >= self._limit:
-            text = f"pchannel {name} has {self._limit} channels, which is the limit: add pchannels"
+            text = f"pchannel {name} has {counted(self._limit, 'channel')}, which is the limit: add pchannels"
             raise _refused(ErrorCode.INVALID, text)
         if records[name].owner is None:
             text = f"pchannel {name}: {NOBODY}; nothing was done"

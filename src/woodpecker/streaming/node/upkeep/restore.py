@@ -15,6 +15,7 @@ from msgspec import structs
 
 from woodpecker import Log
 from woodpecker.client.written import written_batches
+from woodpecker.core.text import counted
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -281,7 +282,7 @@ def _lacking(
 ) -> str | None:
     """Describe something that the fold names and the backup lacks, if anything [C61] [C217]."""
     if missing := missing_objects(fold, copies[pchannel].objects):
-        return f"{len(missing)} objects of its archive, such as {missing[0]}"
+        return f"{counted(len(missing), 'object')} of its archive, such as {missing[0]}"
     return missing_in_ancestors(layout, pchannel, borrowed_by(fold), copies)
 
 
