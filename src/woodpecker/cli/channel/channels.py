@@ -224,7 +224,7 @@ def list_channels(
         bool,
         typer.Option(
             "--sizes",
-            help="Also show messages, size and rate. This reads each channel for up to a second.",
+            help="Also show messages, size and rate. A channel that takes more than a second to read is counted by its offsets.",
         ),
     ] = False,
 ) -> None:

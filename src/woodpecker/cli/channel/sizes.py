@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from woodpecker.cli.channel.offset_counts import count_offsets
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin, with_streaming
@@ -56,7 +57,10 @@ def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]
     channels = [facts for facts in with_admin(session, measure) if facts is not None]
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
-        found = await in_waves(partial(_counted, client), channels, PARTITIONS_AT_ONCE, _weight)
+        # The service refuses to tell users where its partitions end, and would audit each refusal.
+        is_user = bool(session.access.key or session.access.token or session.access.token_file)
+        count = partial(_counted, client, by_offsets=not is_user)
+        found = await in_waves(count, channels, PARTITIONS_AT_ONCE, _weight)
         return [facts for facts in found if facts is not None]
 
     found = with_streaming(session, work)
@@ -84,7 +88,9 @@ async def _with_stored_bytes(
     return {**facts, "stored_bytes": sum(one.stored_bytes for one in points)}
 
 
-async def _counted(client: StreamingClient, facts: dict[str, Any]) -> dict[str, Any] | None:
+async def _counted(
+    client: StreamingClient, facts: dict[str, Any], *, by_offsets: bool
+) -> dict[str, Any] | None:
     """None: it was deleted meanwhile."""
     now_s = client.environment.runtime.now_us() / 1e6
     newest_from = datetime.fromtimestamp(now_s - RATE_OVER_S, UTC)
@@ -94,17 +100,28 @@ async def _counted(client: StreamingClient, facts: dict[str, Any]) -> dict[str, 
         newest = await channel.count(newest_from, count_for_s=COUNT_FOR_S)
     except NotFound:
         return None
+    is_exact, offsets, recent = whole.is_exact and newest.is_exact, None, newest.messages
+    # A small channel runs out of time only if reading is slow, and offsets need reading too.
+    is_large = not is_exact and facts["stored_bytes"] > SMALL_BYTES
+    if by_offsets and is_large and (found := await count_offsets(client, channel, newest_from)):
+        offsets, recent = found
     return {
         **facts,
         "messages": whole.messages,
         "bytes": whole.bytes,
-        "messages_s": newest.messages / RATE_OVER_S,
-        "is_exact": whole.is_exact and newest.is_exact,
+        "messages_s": recent / RATE_OVER_S,
+        "is_exact": is_exact,
+        "offsets": offsets,
     }
 
 
 def _row(facts: dict[str, Any]) -> tuple[str, ...]:
+    from woodpecker.streaming.core.channels.topic_policy import policy_of
+
+    rate, stored = f"{facts['messages_s']:.1f}", bytes_text(facts["stored_bytes"])
+    if facts["offsets"] is not None:
+        bound = "at most " if policy_of(tuple(facts["attributes"].items())).compact else ""
+        return facts["name"], f"{bound}{facts['offsets']}", "", rate, stored
     bound = "" if facts["is_exact"] else "at least "
-    size, rate = bytes_text(facts["bytes"]), f"{facts['messages_s']:.1f}"
-    stored = bytes_text(facts["stored_bytes"])
+    size = bytes_text(facts["bytes"])
     return facts["name"], f"{bound}{facts['messages']}", bound + size, bound + rate, stored
