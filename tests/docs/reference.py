@@ -64,6 +64,7 @@ CHAPTERS = {
     "Arrow tables": ("arrow.stream.ArrowStream", "SchemaRegistry"),
     "Messages and values": (
         "Message", "Position", "Tick", "TickSignal", "Where", "streaming.Compaction",
+        "streaming.BroadcastOrigin",
     ),
     "Results": (
         "client.describe.Description", "client.describe.CursorLag", "client.retention.TrimReport",

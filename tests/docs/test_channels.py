@@ -40,7 +40,7 @@ def test_the_snippets_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert out[0] == "audit ['audit']"
     assert "True" in out
     assert "b'delivered'" in out
-    assert out[-1] == "['orders']"
+    assert out[-2:] == ["['orders']", "2 (0,)"]
 
 
 @pytest.mark.slow

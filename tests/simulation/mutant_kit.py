@@ -62,7 +62,7 @@ THEMES = {
     "stream_rights_are_not_asked_for",
     "impatient": "stream_client_takes_cut_for_unwritten",
     "broadcasts": "stream_broadcast_locks_are_not_rebuilt stream_broadcasts_repeats "
-    "stream_broadcast_floor_is_too_high",
+    "stream_broadcast_floor_is_too_high stream_barriers_overtake",
 }
 # Likewise, the fields of a plan without which a mutant has no effect.
 NEEDS = {

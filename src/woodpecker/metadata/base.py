@@ -21,6 +21,8 @@ from woodpecker.lazy_dataclasses import dataclass
 
 # No record ever has this version. A write that expects it tests whether the store accepts writes.
 NO_VERSION = "none"
+# Nor has any this one. A store that has no conditional removal may take it to mean any version.
+ANY_VERSION = "any"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,6 +66,9 @@ class MetadataStore(Protocol):
 
     async def remove(self, key: str, *, expect: str) -> bool:
         """Remove the key if the version is ``expect``. False: the store has no conditional removal.
+
+        Such a store may remove the key if ``expect`` is ``ANY_VERSION``. That may take effect much
+        later, so it is only for keys that are never written again.
 
         Raises: Conflict, OutcomeUnknown, Unavailable as in ``put``.
         """

@@ -2,7 +2,7 @@
 
 Each record is one object, its version the object's etag. Etags repeat where a body repeats (they
 are digests in most stores), so **bodies must be unique**: manifests, cursors, leases and stream records carry a
-nonce. Nothing is removed: object stores have no removal under a condition.
+nonce. Object stores have no removal under a condition, so only ``ANY_VERSION`` removes a record.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.base import Record
+from woodpecker.metadata.base import ANY_VERSION, Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.runtime.runtime import Runtime
@@ -84,7 +84,9 @@ class ObjectMetadata(LeasesAsRecords):
 
     async def remove(self, key: str, *, expect: str) -> bool:
         self._check(key)
-        return False
+        if expect == ANY_VERSION:
+            await self._store.delete([key])
+        return expect == ANY_VERSION
 
     async def list(
         self, prefix: str, *, start_after: str = "", limit: int = 1000

@@ -25,12 +25,14 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.subscriptions.subscription import Subscription
     from woodpecker.streaming.client.trimming import ChannelTrim
     from woodpecker.streaming.client.write.producer import Producer, Transaction
+    from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
     from woodpecker.streaming.core.values import Position, Where
     from woodpecker.streaming.standalone import Standalone
 
 __all__ = [
     "Appended",
     "BatchConsumption",
+    "BroadcastOrigin",
     "Channel",
     "ChannelTrim",
     "Compaction",
@@ -57,6 +59,7 @@ __all__ = [
 _HOMES = {
     "Appended": "woodpecker.iceberg",
     "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
+    "BroadcastOrigin": "woodpecker.streaming.core.broadcast_origin",
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
     "Compaction": "woodpecker.streaming.client.policy",

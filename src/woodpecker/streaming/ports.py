@@ -13,6 +13,7 @@ from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
+from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import retention as retention_requests
@@ -231,6 +232,8 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.GetBroadcast,
     requests.ListBroadcasts,
     requests.ResumeBroadcast,
+    broadcast_requests.SendBroadcast,
+    broadcast_requests.CheckBroadcast,
     mirror_requests.PromoteMirror,
     mirror_requests.RevertMirror,
 )

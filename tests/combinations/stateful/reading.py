@@ -60,6 +60,8 @@ async def learn_positions(trial, partition):
         for message, entry in zip(messages, entries, strict=True):
             entry.position = entry.position or message.position
             require_equal(message.position, entry.position, "a message's position")
+            reached = message.broadcast.partitions if message.broadcast else ()
+            require_equal(partition.number in reached, entry.is_barrier, "being a barrier")
 
     await trial.compare(check)
 

@@ -62,6 +62,7 @@ class Entry:
     key: bytes | None = None
     value: bytes | None = None
     state: str = COMMITTED
+    is_barrier: bool = False
     partition: int = -1
     offset: int = -1
     # The first offset of its Kafka batch or native transaction, which a trim does not split.

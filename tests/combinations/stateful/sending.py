@@ -124,9 +124,10 @@ class Broadcast(Step):
     @_writes
     async def run(self, trial):
         (sent,) = trial.new_entries(1, "")
-        await trial.client.broadcast([NAME, NEIGHBOUR], sent.value, key=f"at-{len(trial.moments)}")
+        key, is_barrier = f"at-{len(trial.moments)}", len(trial.moments) % 3 > 0
+        await trial.client.broadcast([NAME, NEIGHBOUR], sent.value, key=key, barrier=is_barrier)
         for partition in trial.reference.partitions:
-            entry = Entry(value=sent.value, sent_s=sent.sent_s)
+            entry = Entry(value=sent.value, sent_s=sent.sent_s, is_barrier=is_barrier)
             trial.reference.append(partition, [entry], trial.now_s)
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 from tests.compatibility.golden import (
     archive_samples,
+    broadcast_samples,
     group_samples,
     journal_sample,
     mirror_samples,
@@ -73,6 +74,7 @@ from woodpecker.core.register import (
 from woodpecker.core.snapshots import Snapshot
 from woodpecker.core.standby import Heartbeats
 from woodpecker.streaming.codec import records as stream_records
+from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
@@ -632,6 +634,22 @@ JSON = [
         file="stream-pchannel.v2.json",
         make=lambda: stream_records.encode(PINNED_PCHANNEL, nonce="5" * 32),
         value=PINNED_PCHANNEL,
+    ),
+    # These three belong to feature level 10. Its sample store names the commit that wrote them.
+    Golden(
+        file="stream-broadcast.v2.json",
+        make=lambda: stream_records.encode(broadcast_samples.BARRIER, nonce="5" * 32),
+        value=broadcast_samples.BARRIER,
+    ),
+    Golden(
+        file="stream-broadcast-expiry.v1.json",
+        make=lambda: stream_records.encode(broadcast_samples.EXPIRY, nonce="5" * 32),
+        value=broadcast_samples.EXPIRY,
+    ),
+    Golden(
+        file="stream-broadcast-origin.v1",
+        make=lambda: with_origin((), broadcast_samples.ORIGIN, broadcast_samples.OFFSET)[0][1],
+        value=broadcast_samples.ORIGIN,
     ),
     Golden(
         file="stream-layout.v1.json",

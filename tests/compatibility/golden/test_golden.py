@@ -26,6 +26,7 @@ from woodpecker.codec import endmark, records, sealed
 from woodpecker.codec.block import Block, parse_header
 from woodpecker.codec.records import RestoreRecord
 from woodpecker.streaming.codec import records as stream_records
+from woodpecker.streaming.codec.broadcast_origin import origin_in
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
@@ -39,6 +40,8 @@ from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.records import (
+    BroadcastExpiry,
+    BroadcastRecord,
     CatalogHead,
     CatalogPage,
     PchannelRecord,
@@ -113,6 +116,13 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-split-checkpoint.v5": decode_checkpoint,
     "stream-moved-group-checkpoint.v5": decode_checkpoint,
     "stream-pchannel.v2.json": partial(stream_records.decode, type_=PchannelRecord, where="golden"),
+    "stream-broadcast.v2.json": partial(
+        stream_records.decode, type_=BroadcastRecord, where="golden"
+    ),
+    "stream-broadcast-expiry.v1.json": partial(
+        stream_records.decode, type_=BroadcastExpiry, where="golden"
+    ),
+    "stream-broadcast-origin.v1": lambda data: origin_in(((b"woodpecker.broadcast", data),), 41),
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,

@@ -27,7 +27,6 @@ ONE_GROUP = "the changes of one share group exclude each other"
 ONE_MEMBER = "each changes the members, against which the next request of the connection is checked"
 ONE_RECORD = "all users and ACLs are one record"
 ONE_LOGIN = "each step of a login needs the one before"
-ONE_COUNTER = "broadcasts take their numbers from one record, which fixes their order"
 OWN_PROOF = "a partition that has no marker of the producer yet needs a proof of its own [C68]"
 COUNTS = {
     "Produce": (1, 1, 1),
@@ -99,7 +98,7 @@ COUNTS = {
     "StreamingClient.list_channels": (1, 1, 2),
     "StreamingClient.alter_channel": (13, 16, 16),
     "StreamingClient.delete_channel": (9, 15, 17),
-    "StreamingClient.broadcast": (17, 18, ONE_COUNTER),
+    "StreamingClient.broadcast": (12, 13, 15),
     "Channel.read_point": (1, 1, 2),
     "Channel.count": (5, 5, 5),
     "Channel.consume": (5, 6, 6),
@@ -123,6 +122,8 @@ COUNTS = {
     "Transaction.send_many": (2, 2, 2),
     "Consumption.catch_up": (4, 4, 4),
     "BatchConsumption.catch_up": (4, 4, 4),
+    "Consumption.positions": (4, 4, 4),
+    "BatchConsumption.positions": (4, 4, 4),
     "Subscription.catch_up": (3, 6, 7),
     "Subscription.open": (5, 12, 12),
     "Subscription.ack": (0, 0, 0),

@@ -46,6 +46,7 @@ from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
+from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -172,6 +173,10 @@ async def delete_channel(service):
 
 def broadcast(service, key=None):
     return requests.Broadcast(key=key or service.fresh("b"), targets=[TOPIC], payload=b"x")
+
+
+def barrier(service):
+    return SendBroadcast(key=service.fresh("b"), targets=[TOPIC], payload=b"x", barrier=True)
 
 
 async def resume_broadcast(service, user):
@@ -334,6 +339,8 @@ GRPC = {
     "RevertMirror": (MANAGE, unary(revert_mirror)),
     "RevertPartitions": (NO_USER, fixed(mirror_requests.RevertPartitions(pchannel="p0"))),
     "Broadcast": (WRITE, unary(broadcast)),
+    "SendBroadcast": (WRITE, unary(barrier)),
+    "CheckBroadcast": (ANY_USER, fixed(CheckBroadcast(id=1))),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (
         MANAGE,

@@ -169,6 +169,16 @@ def test_the_first_partition_has_a_name_like_the_others(cli) -> None:
         assert "is a partition" in cli.fails(3, "cluster", "retention", "--apply-to", name)
 
 
+def test_a_barrier_is_sent_and_shown(cli) -> None:
+    cli.ok("channel", "create", "shards", "--partitions", "2")
+    sent = cli.json("broadcast", "send", "--to", "shards", "--barrier", "--property", "by=a=b")
+    shown = json.loads(cli.ok("consume", "shards:1", "--format", "jsonl"))
+    origin = {"id": sent["id"], "key": None, "is_barrier": True, "partitions": [0, 1]}
+    assert (shown["broadcast"], shown["properties"]) == (origin, [["by", "a=b"]])
+    assert "NAME=VALUE" in cli.fails(3, "broadcast", "k", "--to", "shards", "--property", "by")
+    assert "a key too" in cli.fails(3, "broadcast", "send", "--to", "shards", "--remember-s", "5")
+
+
 def test_each_partition_is_trimmed_by_time(cli) -> None:
     cli.ok("channel", "create", "parted", "--partitions", "3")
     for number in range(6):

@@ -323,7 +323,9 @@ async def test_both_kinds_keep_their_caveat_and_report_their_progress(tmp_path, 
         assert meter.done > 400_000
 
 
-@pytest.mark.parametrize(("level", "number"), [(4, 1), (5, 2), (6, 3), (7, 4), (8, 5), (9, 6)])
+@pytest.mark.parametrize(
+    ("level", "number"), [(4, 1), (5, 2), (6, 3), (7, 4), (8, 5), (9, 6), (10, 7)]
+)
 def test_the_format_of_an_index_follows_the_feature_level(level, number):
     empty = Backup(logs=(), records={}, checkpoints={}, tails={})
     records = {FEATURES.path: encoded(Features(level=level))}

@@ -13,6 +13,7 @@ from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import MEMBER, Rules, Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.requests.broadcasts import CheckBroadcast
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
@@ -77,7 +78,8 @@ async def test_no_request_tells_or_does_what_was_not_granted(kind: type[Any]) ->
     except Refused as error:
         assert error.refusal.kind in (ErrorCode.DENIED, ErrorCode.NOT_FOUND)  # noqa: PT017  some are answered
     else:
-        assert kind in (requests.Locate, requests.ListChannels, requests.GetBroadcast, CheckMode)
+        asked = (requests.Locate, requests.ListChannels, requests.GetBroadcast)
+        assert kind in (*asked, CheckMode, CheckBroadcast)
         assert "b." not in str(found)
     assert await ask(authorizer, made(kind), MEMBER)
 

@@ -27,7 +27,7 @@ from woodpecker.core.backup_catalog import Chunk, Finished, Running
 from woodpecker.errors import Corrupt, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.codec.records import BROADCAST_KEYS, BROADCASTS, is_content
+from woodpecker.streaming.codec.records import BROADCAST_PREFIXES, is_content
 
 PATIENCE_S = 10.0
 DAY_MS = 86_400_000
@@ -119,7 +119,7 @@ async def _vanished(
     absent = {
         key: key
         for key in index.backup.records.keys() - backup.records.keys()
-        if is_content(key) and not key.startswith((BROADCASTS.prefix, BROADCAST_KEYS.prefix))
+        if is_content(key) and not key.startswith(BROADCAST_PREFIXES)
     }
     if env.runtime.now_us() // 1000 - base.started_ms < GRAVE_MS - DAY_MS:
         gone = set(index.backup.logs).difference(backup.logs)

@@ -24,13 +24,19 @@ from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step
 from woodpecker.streaming.codec import records as codec
-from woodpecker.streaming.core.features import AUTOSCALING, JOINS, PARTIAL_RESTORES, SPLITS
+from woodpecker.streaming.core.features import (
+    AUTOSCALING,
+    BARRIERS,
+    JOINS,
+    PARTIAL_RESTORES,
+    SPLITS,
+)
 from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
 )
 
-FORMAT = 6
+FORMAT = 7
 INDEX, LOGS = "backup.json", "logs"
 
 Told = Callable[[str, ExportReport], None]
@@ -109,8 +115,10 @@ def _format_of(backup: Backup) -> int:
     """Make older versions, which do not check the level, refuse before they import any log."""
     features = one_of(backup.records, codec.FEATURES)
     level = 1 if features is None else features.level
-    if level >= JOINS:
+    if level >= BARRIERS:
         return FORMAT
+    if level >= JOINS:
+        return 6
     if level >= AUTOSCALING:
         return 5
     if backup.lacks or level >= PARTIAL_RESTORES:

@@ -11,6 +11,7 @@ from woodpecker.cli.common.commands import CommandGroup, Subcommands
 from woodpecker.cli.common.output import print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
+from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.cluster.admin import AdminClient
@@ -23,6 +24,26 @@ Key = Annotated[
         help="The key of the broadcast. Repeating a key returns the first result and sends "
         "nothing.",
     ),
+]
+OptionalKey = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="KEY",
+        help="The key of the broadcast. Repeating a key returns the first result and sends "
+        "nothing. Without one, each command sends a new broadcast.",
+    ),
+]
+Barrier = Annotated[
+    bool,
+    typer.Option("--barrier", help="Send a barrier, which has the same order in all partitions."),
+]
+Property = Annotated[
+    list[str] | None,
+    typer.Option("--property", metavar="N=V", help="A property of the message. Can be repeated."),
+]
+Remember = Annotated[
+    int | None,
+    typer.Option("--remember-s", min=1, metavar="SECONDS", help="Forget KEY after this time."),
 ]
 SEND = "send"
 
@@ -52,10 +73,10 @@ def add_to(app: typer.Typer) -> None:
 
 def send(
     ctx: typer.Context,
-    key: Key,
     to: Annotated[
         str, typer.Option("--to", metavar="A,B", help="The channels, separated by commas.")
     ],
+    key: OptionalKey = None,
     payload: Annotated[str, typer.Option(metavar="TEXT", help="The text of the message.")] = "",
     type_: Annotated[
         str, typer.Option("--type", metavar="T", help="The type of the message.")
@@ -68,21 +89,43 @@ def send(
             "channels. Can be repeated.",
         ),
     ] = None,
+    barrier: Barrier = False,
+    properties: Property = None,
+    remember_s: Remember = None,
 ) -> None:
     """Send one message to all of the given channels, or to none.
 
     The command returns when every channel has the message.
     """
-    from woodpecker.streaming.requests import Broadcast
+    from woodpecker.streaming.client.messages import as_properties
 
-    request = Broadcast(
-        key=key,
-        targets=tuple(name for each in to.split(",") if (name := each.strip())),
-        payload=payload.encode(errors="surrogateescape"),
-        type=type_,
-        resources=tuple(resource or ()),
-    )
-    _ask(ctx, request, f"broadcast {key!r}")
+    session: Session = ctx.obj
+    pairs = [_as_typed(text).partition(b"=") for text in properties or ()]
+    if not all(name and equals for name, equals, _ in pairs):
+        raise InvalidRequest("--property: use NAME=VALUE")
+    checked = as_properties([(name, value) for name, _, value in pairs])
+    session.writable()
+
+    async def work(admin: AdminClient) -> BroadcastInfo:
+        from woodpecker.streaming.client.broadcasts import send_broadcast
+
+        return await send_broadcast(
+            admin.environment,
+            [name for each in to.split(",") if (name := each.strip())],
+            _as_typed(payload),
+            key=key,
+            type=type_,
+            resources=resource or (),
+            barrier=barrier,
+            properties=checked,
+            remember_s=remember_s,
+        )
+
+    _print(session, with_admin(session, work))
+
+
+def _as_typed(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
 
 
 def list_broadcasts(ctx: typer.Context) -> None:
@@ -96,7 +139,7 @@ def list_broadcasts(ctx: typer.Context) -> None:
 
     found = with_admin(session, work)
     if session.is_json:
-        print_json([asdict(each) for each in found])
+        print_json([_facts(each) for each in found])
     else:
         head = ("id", "key", "state", "written", "skipped", "why")
         print_table(
@@ -135,9 +178,16 @@ def _ask(
     async def work(admin: AdminClient) -> BroadcastInfo:
         return await admin.ask(request, what, changes=changes)
 
-    found = with_admin(session, work)
+    _print(session, with_admin(session, work))
+
+
+def _facts(found: BroadcastInfo) -> dict[str, Any]:
+    return {name: value for name, value in asdict(found).items() if name != "origins"}
+
+
+def _print(session: Session, found: BroadcastInfo) -> None:
     if session.is_json:
-        print_json(asdict(found))
+        print_json(_facts(found))
         return
     print(f"broadcast {found.key} is {found.state}{': ' * bool(found.reason)}{found.reason}")
     rows: list[tuple[object, ...]] = [

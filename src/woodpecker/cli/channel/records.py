@@ -11,6 +11,7 @@ from __future__ import annotations
 from base64 import b64encode
 from binascii import Error as Base64Error
 from binascii import a2b_base64
+from dataclasses import asdict
 from decimal import Decimal
 from typing import Any
 
@@ -23,7 +24,7 @@ from woodpecker.streaming.client.queues.worker import SharedMessage
 
 _KEYS = {
     "partition", "offset", "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",
-    "properties_base64", "payload", "payload_base64", "delivery_count",
+    "properties_base64", "payload", "payload_base64", "delivery_count", "broadcast",
 }  # fmt: skip
 _decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
@@ -41,6 +42,8 @@ def as_object(message: Message | TickSignal, partition: int = 0) -> dict[str, An
     found["tick"] = message.tick
     if isinstance(message, SharedMessage):
         found["delivery_count"] = message.delivery_count
+    if (origin := message.broadcast) is not None:
+        found["broadcast"] = asdict(origin)
     if message.type is not None:
         found["type"] = message.type
     if message.key is not None:

@@ -29,6 +29,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import FinishRestore
+from woodpecker.streaming.requests.broadcasts import CheckBroadcast
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -194,8 +195,8 @@ async def _ask_as(
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
-        case requests.AppendControl(kind="vc-trim") | CheckMode():
-            # The node authorizes a trim too, and every user may ask about modes.
+        case requests.AppendControl(kind="vc-trim") | CheckMode() | CheckBroadcast():
+            # The node authorizes a trim too, and every user may ask these two questions.
             pass
         case _ if type(request) not in JUDGED_THERE:
             raise members_only()
@@ -324,7 +325,8 @@ async def _of_own_broadcast(
     """Run a broadcast request with its key and resources in the user's own namespace."""
     own: Request[Any] = replace(request, key=own_name(principal, request.key))
     if isinstance(own, requests.Broadcast):
-        own = replace(own, resources=tuple(own_name(principal, name) for name in own.resources))
+        resources = tuple(own_name(principal, name) for name in own.resources)
+        own = replace(own, resources=resources, user_prefix=own_name(principal, ""))
     found = await ask(own)
     return cast(
         "requests.BroadcastInfo", replace(found, key=strip_user_prefix(principal, found.key))

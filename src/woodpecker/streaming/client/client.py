@@ -17,6 +17,7 @@ from woodpecker.errors import (
 )
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.client.broadcasts import send_broadcast
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -24,7 +25,7 @@ from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import locate, partitions_of
-from woodpecker.streaming.client.messages import Payload, as_bytes
+from woodpecker.streaming.client.messages import Payload, PropertyInput, as_bytes, as_properties
 from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.client.policy import (
     Compaction,
@@ -39,7 +40,6 @@ from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import (
-    Broadcast,
     ChangeChannel,
     CreateChannel,
     DeleteChannel,
@@ -392,39 +392,54 @@ class StreamingClient:
         channels: Iterable[str],
         payload: Payload,
         *,
-        key: str,
+        key: str | None = None,
         type: str = "",
         resources: Iterable[str] = (),
+        barrier: bool = False,
+        properties: PropertyInput | None = None,
+        remember_s: int | None = None,
     ) -> dict[str, Position]:
         """Send one message to several channels, so that all of them get it once or none does.
+
+        Consumers find its id and key in ``Message.broadcast``. The last three options need feature
+        level 10.
 
         Args:
             channels: Names that stand for up to 1,000 partitions. ``orders:0`` means one partition,
                 and ``orders`` means all, although it is also the ``name`` of ``partition(0)``.
             payload: Up to 64 KiB of bytes.
             key: An id for this broadcast. Repeating a key returns the first result and sends
-                nothing.
+                nothing. Without one, only the retries within this call are recognized.
             type: The type of the message.
             resources: Names of your choice. Broadcasts that share one of them appear in the same
                 order in every channel.
+            barrier: Make it a barrier. Barriers have the same order in all partitions, and each
+                names the partitions that get it, so that a reader can apply it once for all.
+            properties: Up to 1,000 properties of the message, with 32 KiB in total.
+            remember_s: Forget ``key`` this long after the broadcast is done. Choose more than the
+                time for which you may retry. With None, it is remembered forever.
         Returns:
             The message's position in each channel, by name. A channel that was deleted during the
             call is left out.
         Raises:
             NotFound, InvalidRequest: The broadcast was refused, and no channel got the message.
             Unavailable, OutcomeUnknown: The service did not answer. Repeat the call with the same
-                key.
+                key. Without a key, a repeat after ``OutcomeUnknown`` may send it a second time.
+                A barrier also raises that error if it is parked until an operator resumes it.
         """
         self._check()
-        request = Broadcast(
+        done = await send_broadcast(
+            self._env,
+            channels,
+            as_bytes(payload, "a payload"),
             key=key,
-            targets=tuple(channels),
-            payload=as_bytes(payload, "a payload"),
             type=type,
-            resources=tuple(resources),
+            resources=resources,
+            barrier=barrier,
+            properties=as_properties(properties),
+            remember_s=remember_s,
         )
-        done = await ask_coordinator(self._env, request, f"broadcast {key!r}", changes=True)
-        return dict(done.positions)
+        return {name: one.of(done.origins.get(name)) for name, one in done.positions.items()}
 
     def _check(self) -> Lanes:
         if self._lanes is None:

@@ -8,6 +8,8 @@ from reprlib import repr as brief
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.codec.broadcast_origin import origin_in
+from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
     PartitionId,
@@ -165,12 +167,22 @@ class Message:
     @property
     def properties(self) -> PropertyDict:
         """The properties as a dict of bytes. You can look a name up as bytes or as text."""
-        return PropertyDict(self._properties)
+        return PropertyDict(self.pairs)
 
     @property
     def pairs(self) -> Properties:
         """The properties as pairs, in their original order."""
-        return self._properties
+        pairs = self._properties
+        # ``broadcast`` shows this one, and it must not be sent on with the message.
+        return pairs[1:] if pairs and pairs[0][0] == ORIGIN and self._seq >= 0 else pairs
+
+    @property
+    def broadcast(self) -> BroadcastOrigin | None:
+        """The broadcast or barrier that has written this message, or None.
+
+        It is also None for a broadcast that was sent before the store reached feature level 10.
+        """
+        return origin_in(self._properties, self.offset) if self._properties else None
 
     @property
     def position(self) -> Position:

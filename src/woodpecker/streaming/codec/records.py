@@ -24,6 +24,7 @@ from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
+    BroadcastExpiry,
     BroadcastKey,
     BroadcastRecord,
     CatalogHead,
@@ -47,6 +48,7 @@ ACLS_FORMAT = 2  # of access rules with ACLs or passwords, which older commands 
 READ_QUOTAS_FORMAT = 3  # of access rules with a quota on reading, for the same reason
 LEVEL_7_FORMAT = 4  # of access rules with anything that feature level 7 adds
 PINNED_FORMAT = 2  # of a pchannel with a mode, which older commands would change or drop
+OPTIONS_FORMAT = 2  # of a broadcast with options, which an older coordinator would drop
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
 # This is outside ROOT, so that no backup copies it. A restore changes the channels' records.
@@ -66,6 +68,7 @@ _KINDS: dict[type[object], str] = {
     CheckpointsRecord: "checkpoints",
     BroadcastRecord: "broadcast",
     BroadcastKey: "broadcastkey",
+    BroadcastExpiry: "broadcastexpiry",
     KafkaBrokers: "skafka",
     Rules: "saccess",
     KeptKeys: "issuerkeys",
@@ -80,6 +83,7 @@ _NEWEST_FORMATS: dict[type[object], int] = {
     CheckpointsRecord: ARCHIVE_FORMAT,
     Rules: LEVEL_7_FORMAT,
     PchannelRecord: PINNED_FORMAT,
+    BroadcastRecord: OPTIONS_FORMAT,
 }
 
 R = TypeVar("R")
@@ -127,6 +131,8 @@ CHECKPOINTS = Table(prefix=f"{ROOT}ckpt/", type=CheckpointsRecord, what="log id"
 RESTORED_LOGS = Table(prefix=f"{ROOT}restored/", type=RestoredLog, what="pchannel")
 BROADCASTS = Table(prefix=f"{ROOT}b/", type=BroadcastRecord, what="broadcast")
 BROADCAST_KEYS = Table(prefix=f"{ROOT}bkey/", type=BroadcastKey, what="broadcast key")
+BROADCAST_EXPIRIES = Table(prefix=f"{ROOT}bdue/", type=BroadcastExpiry, what="broadcast expiry")
+BROADCAST_PREFIXES = (BROADCASTS.prefix, BROADCAST_KEYS.prefix, BROADCAST_EXPIRIES.prefix)
 
 
 def is_content(path: str) -> bool:
@@ -154,6 +160,11 @@ def issuer_keys(issuer: str, jwks_url: str) -> Key[KeptKeys]:
 def broadcast(number: int) -> Key[BroadcastRecord]:
     """Of one broadcast; ids have 20 digits, so that listings sort by them."""
     return BROADCASTS.key(f"{number:020}")
+
+
+def broadcast_expiry(expiry: BroadcastExpiry) -> Key[BroadcastExpiry]:
+    """Return the key of an expiry record. Listings sort them by their time."""
+    return BROADCAST_EXPIRIES.key(f"{expiry.due_s:012}-{expiry.ids[0]}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,6 +195,8 @@ def encode(record: object, *, nonce: str) -> bytes:
         number = LEVEL_7_FORMAT
     if isinstance(record, PchannelRecord) and record.mode:
         number = PINNED_FORMAT
+    if isinstance(record, BroadcastRecord) and record.options is not None:
+        number = OPTIONS_FORMAT
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,19 +15,25 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.shared import SharedQuestions
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
+from woodpecker.streaming.coordinator.broadcast_appends import BroadcastAppends, Outcome
+from woodpecker.streaming.coordinator.broadcast_expiry import BroadcastExpirer
+from woodpecker.streaming.coordinator.broadcast_ids import BroadcastIds
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA, QUOTA
 from woodpecker.streaming.core.channels import broadcasts
-from woodpecker.streaming.core.channels.broadcasts import Deposed, Locks
+from woodpecker.streaming.core.channels.broadcasts import Locks
+from woodpecker.streaming.core.features import BARRIERS, needs_level
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import (
     BroadcastKey,
+    BroadcastOptions,
     BroadcastRecord,
     BroadcastResult,
     BroadcastState,
@@ -38,8 +44,10 @@ from woodpecker.streaming.core.records import (
     topic_if_first,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Position
+from woodpecker.streaming.core.values import TYPE_MAX_CHARS, PartitionId, Position
 from woodpecker.streaming.core.write.admission import read_only
+from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.store import Seen, Stored
 from woodpecker.streaming.requests import (
     AppendControl,
     Broadcast,
@@ -49,12 +57,10 @@ from woodpecker.streaming.requests import (
     ListBroadcasts,
     ResumeBroadcast,
 )
+from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
 
 AT_ONCE = 256  # broadcasts
-APPENDS_AT_ONCE = 64
 AGAIN_MS = 1_000.0
-HEALS = (ErrorCode.LATER, ErrorCode.MOVED, ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE)
-GONE = (ErrorCode.GONE, ErrorCode.NOT_FOUND)
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -69,9 +75,14 @@ class _Task:
         self.key = key
         self.number = 0  # the broadcast's id, or 0 if it has none yet
         self.record: BroadcastRecord | None = None
+        self.version: str | None = None
         self.error: Exception | None = None
         self.turn = asyncio.Event()  # set when the locks should be checked again
         self.settled = asyncio.Event()  # set when it is done, parked or has failed to begin
+
+    def store(self, stored: Stored[BroadcastRecord]) -> None:
+        """Note what the store has."""
+        self.record, self.version = stored.record, stored.version
 
 
 class BroadcastManager:
@@ -84,17 +95,20 @@ class BroadcastManager:
         self._owners = owners
         self._settings = context.settings
         self._rules = context.rules
-        self._epoch = context.epoch
-        self._on_deposed = context.on_deposed
-        self._counters = Counters()
+        self._level = 0
+        self._ids = BroadcastIds(context)
+        self._appends = BroadcastAppends(
+            context, owners, lambda: broadcasts.floor(self._ids.counters)
+        )
+        self._expirer = BroadcastExpirer(context)
+        self._channel = SharedQuestions(context.runtime, self._load_channel)
         self._locks = Locks()
         self._tasks: dict[int, _Task] = {}  # by ticket
         self._by_key: dict[str, _Task] = {}
         self._tickets = 0
         self._is_ready = False
-        self._turn = asyncio.Lock()  # serializes changes of the counters
-        self._appends = asyncio.Semaphore(APPENDS_AT_ONCE)
         self._jobs = Jobs(context.runtime, at_once=AT_ONCE)
+        self._upkeep = Jobs(context.runtime, at_once=2)
 
     def states(self) -> Counter[str]:
         """Count the broadcasts by state. Those that have not begun count as "waiting"."""
@@ -110,13 +124,23 @@ class BroadcastManager:
         Cancellation: the broadcast continues.
         """
         self._check(request)
-        found = await self._find(request.key)
+        await self._check_level(request)
+        found, targets = await asyncio.gather(
+            self._find(request.key), self._targets(request.targets), return_exceptions=True
+        )
+        if isinstance(found, BaseException):
+            raise found
+        # A repeat gets the first result, even if a target has been deleted since.
         if found is not None:
             return _as_named(found, request.targets)
-        targets = await self._targets(request.targets)
+        if isinstance(targets, BaseException):
+            raise targets
         await wait_for_quotas(self._owners, self._rules(), targets)
         task = self._by_key.get(request.key)
         if task is None:
+            # Each must get a job, or a resumed one could wait for those that wait for it.
+            if len(self._tasks) >= AT_ONCE:
+                raise _refused(ErrorCode.LATER, f"{AT_ONCE} broadcasts are under way: try again")
             record = BroadcastRecord(
                 id=0,
                 key=request.key,
@@ -124,8 +148,9 @@ class BroadcastManager:
                 payload=request.payload,
                 type=request.type,
                 resources=tuple(sorted(set(request.resources))),
+                options=_options_of(request, targets) if self._level >= BARRIERS else None,
             )
-            task = self._add(request.key, record.resources)
+            task = self._add(record)
             self._start(task, self._begin(task, record))
         return _as_named(await self._follow(task), request.targets)
 
@@ -136,10 +161,17 @@ class BroadcastManager:
             raise _refused(ErrorCode.NOT_FOUND, f"there is no broadcast {request.key!r}")
         return _told(record)
 
+    async def check(self, request: CheckBroadcast) -> BroadcastChecked:
+        """Say whether a broadcast can still reach a partition [C829]."""
+        # A deposed coordinator does not know the ids that its successor has listed.
+        counters = (await self._records.load(COUNTERS)).record or Counters()
+        return BroadcastChecked(is_finished=request.id not in counters.unfinished)
+
     async def list(self, request: ListBroadcasts) -> BroadcastList:
         """Return the broadcasts that have begun and are not done, sorted by id."""
         self._check_ready()
-        begun = [task.record for task in self._tasks.values() if task.record is not None]
+        records = filter(None, (task.record for task in self._tasks.values()))
+        begun = [record for record in records if record.state is not BroadcastState.DONE]
         return BroadcastList(
             broadcasts=[_told(record) for record in sorted(begun, key=lambda record: record.id)]
         )
@@ -153,11 +185,13 @@ class BroadcastManager:
             raise _refused(
                 ErrorCode.INVALID, f"broadcast {request.key!r} is {info.state}, not parked"
             )
-        decide = partial(_resumed, skip=request.skip)
+        parked, decide = task.record, partial(_resumed, skip=request.skip)
         stored = await self._records.change(keys.broadcast(task.number), decide)
-        task.record = stored.record
-        task.settled.clear()
-        self._start(task, self._finish(task))
+        # Another request may have resumed it meanwhile.
+        if task.record is parked:
+            task.store(stored)
+            task.settled.clear()
+            self._start(task, self._finish(task))
         return await self._follow(task)
 
     def _check(self, request: Broadcast) -> None:
@@ -184,8 +218,22 @@ class BroadcastManager:
                 f"a payload of {size} bytes: a broadcast may carry {limit}; store a larger payload elsewhere and send "
                 "a reference to it",
             )
-        if len(self._tasks) >= AT_ONCE:
-            raise _refused(ErrorCode.LATER, f"{AT_ONCE} broadcasts are under way: try again")
+        times = [request.generated_key_s]
+        if isinstance(request, SendBroadcast):
+            times.append(request.remember_s)
+            if problem := broadcasts.problem_of(request.properties):
+                raise _refused(ErrorCode.INVALID, problem)
+        if not all(0 <= one <= broadcasts.REMEMBER_MAX_S for one in times):
+            text = f"a key can be remembered for 1 to {broadcasts.REMEMBER_MAX_S} seconds"
+            raise _refused(ErrorCode.INVALID, text)
+
+    async def _check_level(self, request: Broadcast) -> None:
+        """Refuse options that the store's feature level does not allow [C827]."""
+        if self._level < BARRIERS:
+            self._level = max(await find_level(self._records), self._level)
+        if self._level < BARRIERS and isinstance(request, SendBroadcast):
+            text = needs_level(f"a broadcast with {request.options}", BARRIERS)
+            raise _refused(ErrorCode.INVALID, text)
 
     def _check_ready(self) -> None:
         if not self._is_ready:
@@ -255,7 +303,7 @@ class BroadcastManager:
             return None if first is None or first.topic else first
         return found
 
-    async def _channel(self, name: str) -> VchannelRecord | None:
+    async def _load_channel(self, name: str) -> VchannelRecord | None:
         return (await self._records.load(VCHANNELS.key(name))).record
 
     async def _follow(self, task: _Task) -> BroadcastInfo:
@@ -267,11 +315,12 @@ class BroadcastManager:
 
     # --- the steps of one broadcast ---
 
-    def _add(self, key: str, resources: Sequence[str]) -> _Task:
+    def _add(self, record: BroadcastRecord) -> _Task:
         self._tickets += 1
-        task = _Task(self._tickets, key)
-        self._tasks[task.ticket] = self._by_key[key] = task
-        self._locks.join(task.ticket, resources)
+        task = _Task(self._tickets, record.key)
+        self._tasks[task.ticket] = self._by_key[task.key] = task
+        # An older coordinator can take over only one broadcast for each resource.
+        self._locks.join(task.ticket, record.resources if record.options is None else ())
         return task
 
     def _start(self, task: _Task, work: Coroutine[Any, Any, None]) -> None:
@@ -288,33 +337,40 @@ class BroadcastManager:
 
     async def _begin(self, task: _Task, record: BroadcastRecord) -> None:
         """Take the locks, an id and the key, then write the PENDING record, which begins it."""
+
+        def take(number: int) -> None:
+            nonlocal record
+            task.number, record = number, replace(record, id=number)
+            self._appends.expect(record)
+
         try:
             while not self._locks.may_go(task.ticket):
                 task.turn.clear()
                 await task.turn.wait()
             await self._stamps.check(needs_bucket=False)
-            task.number = await self._take_id()
-            record = replace(record, id=task.number)
+            await self._ids.take(take)
             if await self._take_key(record):
-                task.record = await self._write_first(record)
+                task.store(await self._write_first(record))
         except (WoodpeckerError, Refused) as error:
             task.error = error
         if task.record is None or broadcasts.is_tombstone(task.record):
             text = f"broadcast {task.key!r} was begun by another coordinator: try again"
             task.error = task.error or _refused(ErrorCode.LATER, text)
+            self._appends.forget(record)
             self._drop(task)
             return
         await self._finish(task)
 
-    async def _write_first(self, record: BroadcastRecord) -> BroadcastRecord:
+    async def _write_first(self, record: BroadcastRecord) -> Stored[BroadcastRecord]:
         """Write the PENDING record, and return it, or the tombstone that has taken its place.
 
-        If the write may have taken effect, this waits until that is known. Releasing the locks
+        If the write may have taken effect, this waits until that is known. Giving up its place
         earlier would let a later broadcast reach some channels before this one, and others after.
         """
         try:
             decide = partial(_unless_there, record)
-            return (await self._records.change(keys.broadcast(record.id), decide)).record
+            absent: Seen[BroadcastRecord] = Seen(record=None, version=None)
+            return await self._records.change(keys.broadcast(record.id), decide, seen=absent)
         except OutcomeUnknown:
             backoff = Backoff(self._runtime, limit_ms=5_000.0)
         while True:
@@ -322,111 +378,61 @@ class BroadcastManager:
                 return await self._of_id(record.id)
             await backoff.pause()
 
-    async def _take_id(self) -> int:
-        async with self._turn:
-            stored = await self._change(partial(_listed, self._epoch))
-            return stored.unfinished[-1]
-
     async def _take_key(self, record: BroadcastRecord) -> bool:
         """Point the key at this id. Return False if it belongs to a broadcast that has begun."""
-        key = BROADCAST_KEYS.key(record.key)
+        key, wanted = BROADCAST_KEYS.key(record.key), BroadcastKey(id=record.id)
+        # Most keys are new, so this does not read first.
+        seen: Seen[BroadcastKey] = Seen(record=None, version=None)
         while True:
-            seen = await self._records.load(key)
-            if seen.record is not None and seen.record.id != record.id:
-                other = (await self._records.load(keys.broadcast(seen.record.id))).record
-                if other is None or not broadcasts.is_tombstone(other):
-                    return False
-            before, wanted = seen.record, BroadcastKey(id=record.id)
-            stored = await self._records.change(key, partial(_instead, before, wanted), seen=seen)
+            decide = partial(_instead, seen.record, wanted)
+            stored = await self._records.change(key, decide, seen=seen)
             if stored.record == wanted:
                 return True
+            # This comes before the read, or a record that is written in between would seem expired.
+            is_finished = broadcasts.is_finished(self._ids.counters, stored.record.id)
+            other = (await self._records.load(keys.broadcast(stored.record.id))).record
+            if not (is_finished if other is None else broadcasts.is_tombstone(other)):
+                return False
+            seen = Seen(record=stored.record, version=stored.version)
 
     async def _finish(self, task: _Task) -> None:
-        """Retry a PENDING broadcast until it is done or parked, however long that takes."""
+        """Bring a PENDING broadcast to DONE or PARKED, however long that takes."""
+        assert task.record is not None
+        if task.record.state is BroadcastState.PENDING:
+            # Logs ignore an id that they know, so it must never be given out again [C450].
+            await self._persist(task, partial(self._stamps.stamp, needs_bucket=False))
+            outcomes = await self._appends.write(task.record)
+            await self._persist(task, partial(self._settle, task, outcomes))
+        # The caller need not wait until the id is released.
+        task.settled.set()
+        if task.record.state is BroadcastState.PARKED:
+            # It keeps its locks and its places, or later broadcasts would overtake it.
+            _log.error("broadcast %s is parked: %s", task.key, task.record.reason)
+            return
+        self._appends.forget(task.record)
+        await self._persist(task, partial(self._release, task.record))
+        self._drop(task)
+
+    async def _persist(self, task: _Task, step: Callable[[], Awaitable[None]]) -> None:
         backoff = Backoff(self._runtime, limit_ms=5_000.0)
         while True:
             try:
-                if await self._try_to_finish(task):
-                    return
+                return await step()
             except (WoodpeckerError, Refused) as error:
                 _log.info("broadcast %s will continue later: %s", task.key, error)
             await backoff.pause()
 
-    async def _try_to_finish(self, task: _Task) -> bool:
-        """Append to each target that has no result yet. Return False if some must be retried."""
-        assert task.record is not None
-        record, results, faults = task.record, [], {}
-        is_whole = True
-        if record.state is BroadcastState.PENDING:
-            # Logs ignore an id that they know, so it must never be given out again [C450].
-            await self._stamps.stamp(needs_bucket=False)
-            targets = broadcasts.missing(record)
-            found = await asyncio.gather(*[self._append(record, *target) for target in targets])
-            for (channel, _), outcome in zip(targets, found, strict=True):
-                if isinstance(outcome, BroadcastResult):
-                    results.append(outcome)
-                elif outcome.refusal.kind in HEALS:
-                    is_whole = False
-                else:
-                    faults[channel] = str(outcome)
-        if not is_whole:
-            return False
+    async def _settle(self, task: _Task, outcomes: Mapping[str, Outcome]) -> None:
+        results = [one for one in outcomes.values() if isinstance(one, BroadcastResult)]
+        faults = {name: str(one) for name, one in outcomes.items() if isinstance(one, Refused)}
         decide = partial(_settled, results=results, faults=faults)
-        stored = await self._records.change(keys.broadcast(record.id), decide)
-        task.record = stored.record
-        if stored.record.state is BroadcastState.PARKED:
-            _log.error("broadcast %s is parked: %s", task.key, stored.record.reason)
-            # It keeps its locks, or later broadcasts that need them would overtake it.
-            task.settled.set()
-            return True
-        await self._unlist(record.id)
-        self._drop(task)
-        return True
+        seen = Seen(record=task.record, version=task.version)
+        task.store(await self._records.change(keys.broadcast(task.number), decide, seen=seen))
 
-    async def _append(
-        self, record: BroadcastRecord, channel: str, vcid: int
-    ) -> BroadcastResult | Refused:
-        """Append to one target. Return the position, a skip if it was deleted, or the error."""
-        async with self._appends:
-            found = await self._channel(channel)
-            if found is None or found.vcid != vcid or found.state is Life.DELETED:
-                return BroadcastResult(channel=channel, skipped="the channel was deleted")
-
-            def make(term: int) -> AppendControl:
-                return AppendControl(
-                    pchannel=found.pchannel,
-                    term=term,
-                    kind="broadcast",
-                    vcid=vcid,
-                    name=channel,
-                    broadcast_id=record.id,
-                    broadcast_floor=broadcasts.floor(self._counters),
-                    payload=record.payload,
-                    type=record.type,
-                )
-
-            try:
-                position = (await self._owners.call(found.pchannel, make)).position
-            except Refused as error:
-                if error.refusal.kind in GONE:
-                    return BroadcastResult(channel=channel, skipped="the channel was deleted")
-                return error
-        return BroadcastResult(channel=channel, seq=position.seq, tick=position.tick)
-
-    # --- counters ---
-
-    async def _change(self, decide: Callable[[Counters | None], Counters]) -> Counters:
-        try:
-            self._counters = (await self._records.change(COUNTERS, decide)).record
-        except Deposed:
-            text = "a newer coordinator takes the ids of broadcasts"
-            self._on_deposed(text)
-            raise _refused(ErrorCode.LATER, text) from None
-        return self._counters
-
-    async def _unlist(self, number: int) -> None:
-        async with self._turn:
-            await self._change(partial(_ended, number))
+    async def _release(self, record: BroadcastRecord) -> None:
+        # If the id were released first, a crash could leave the records for ever [C828].
+        await self._expirer.note(record)
+        await self._ids.release(record.id)
 
     # --- recovery after a change of coordinator or a lost response ---
 
@@ -440,66 +446,74 @@ class BroadcastManager:
                 except (WoodpeckerError, Refused) as error:
                     _log.debug("unfinished broadcasts cannot be listed yet: %s", error)
                     await backoff.pause()
+            has_any = self._ids.counters.next_broadcast > 1
+            self._upkeep.start("expired broadcasts", self._expirer.run(may_have_some=has_any))
             while True:
                 await self._runtime.sleep_ms(AGAIN_MS)
-                self._jobs.start("unused broadcast ids", self._take_over_unused())
+                self._upkeep.start("unused broadcast ids", self._take_over_unused())
         finally:
+            await self._upkeep.stop()
             await self._jobs.stop()
+            await self._appends.stop()
             for task in self._tasks.values():
                 _abandon(task)
 
     async def _rebuild(self) -> None:
         """Fence older coordinators, then take over their broadcasts in order of id [C26]."""
-        await self._change(partial(_fenced, self._epoch))
-        for number in self._counters.unfinished:
-            await self._take_over(number)
+        await self._ids.fence()
+        await self._take_over(self._ids.counters.unfinished)
         self._is_ready = True
 
-    async def _take_over(self, number: int) -> None:
-        """Continue the broadcast of a listed id that no task here uses, or release the id."""
-        record = await self._of_id(number)
-        if record.state is BroadcastState.DONE:
-            await self._unlist(number)
-        # If a task here has the same key, the id is taken over after that task has given up.
-        elif record.key not in self._by_key:
-            task = self._add(record.key, record.resources)
-            task.number, task.record = number, record
-            if record.state is BroadcastState.PARKED:
-                task.settled.set()
-            else:
-                self._start(task, self._finish(task))
+    async def _take_over(self, numbers: Sequence[int]) -> None:
+        """Continue the broadcasts of listed ids that no task here uses, or release the ids."""
+        found = await in_waves(self._of_id, numbers, CHECKS_AT_ONCE)
+        done = [one.record for one in found if one.record.state is BroadcastState.DONE]
+        for stored in found:
+            record = stored.record
+            # If a task here has the same key, the id is taken over after that task has given up.
+            if record.state is not BroadcastState.DONE and record.key not in self._by_key:
+                task = self._add(record)
+                task.number = record.id
+                task.store(stored)
+                self._appends.expect(record)
+                if record.state is BroadcastState.PARKED:
+                    task.settled.set()
+                else:
+                    self._start(task, self._finish(task))
+        await in_waves(self._release, done, AT_ONCE)
 
-    async def _of_id(self, number: int) -> BroadcastRecord:
+    async def _of_id(self, number: int) -> Stored[BroadcastRecord]:
         """Return the record of a listed id, writing a tombstone if there is none."""
         decide = partial(_unless_there, broadcasts.tombstone(number))
-        return (await self._records.change(keys.broadcast(number), decide)).record
+        return await self._records.change(keys.broadcast(number), decide)
 
     async def _take_over_unused(self) -> None:
         """Resolve the ids left listed by a lost response or by a broadcast that never began."""
-        async with self._turn:
-            used = {task.number for task in self._tasks.values()}
-            unused = [number for number in self._counters.unfinished if number not in used]
-        for number in unused:
-            await self._take_over(number)
+        used = {task.number for task in self._tasks.values()}
+        await self._take_over([one for one in self._ids.counters.unfinished if one not in used])
 
 
 def _abandon(task: _Task) -> None:
     """Notify the waiting callers that another coordinator may continue the broadcast."""
     text = f"the coordinator is stepping down: its successor continues {task.key!r}, so send the request there"
-    task.error = task.error or _refused(ErrorCode.UNKNOWN, text)
+    if task.record is None or task.record.state is not BroadcastState.DONE:
+        task.error = task.error or _refused(ErrorCode.UNKNOWN, text)
     task.settled.set()
 
 
-def _listed(epoch: int, before: Counters | None) -> Counters:
-    return broadcasts.listed(before or Counters(), epoch)
-
-
-def _fenced(epoch: int, before: Counters | None) -> Counters:
-    return broadcasts.fenced(before or Counters(), epoch)
-
-
-def _ended(number: int, before: Counters | None) -> Counters:
-    return broadcasts.ended(before or Counters(), number)
+def _options_of(request: Broadcast, targets: Sequence[VchannelRecord]) -> BroadcastOptions:
+    options = BroadcastOptions(
+        shown_key="" if request.generated_key_s else request.key.removeprefix(request.user_prefix),
+        remember_s=request.generated_key_s,
+    )
+    if not isinstance(request, SendBroadcast):
+        return options
+    return replace(
+        options,
+        properties=request.properties,
+        partitions=broadcasts.partitions_of(targets) if request.barrier else (),
+        remember_s=max(request.remember_s, request.generated_key_s),
+    )
 
 
 def _instead(
@@ -521,11 +535,13 @@ def _resumed(before: BroadcastRecord | None, *, skip: bool) -> BroadcastRecord:
 def _settled(
     before: BroadcastRecord | None, *, results: list[BroadcastResult], faults: dict[str, str]
 ) -> BroadcastRecord:
-    assert before is not None
+    if before is None:
+        raise _refused(ErrorCode.LATER, "a newer coordinator has finished it, and it has expired")
     return broadcasts.settled(before, results, faults)
 
 
 def _told(record: BroadcastRecord) -> BroadcastInfo:
+    vcids = dict(record.targets)
     return BroadcastInfo(
         id=record.id,
         key=record.key,
@@ -537,6 +553,11 @@ def _told(record: BroadcastRecord) -> BroadcastInfo:
         },
         skipped={result.channel: result.skipped for result in record.results if result.skipped},
         reason=record.reason,
+        origins={
+            result.channel: PartitionId(vcids[result.channel], result.partition)
+            for result in record.results
+            if result.partition >= 0
+        },
     )
 
 
@@ -552,6 +573,7 @@ def _as_named(info: BroadcastInfo, names: Sequence[str]) -> BroadcastInfo:
         info,
         positions={renamed.get(name, name): one for name, one in info.positions.items()},
         skipped={renamed.get(name, name): why for name, why in info.skipped.items()},
+        origins={renamed.get(name, name): one for name, one in info.origins.items()},
     )
 
 

@@ -40,6 +40,7 @@ from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
+from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -141,6 +142,8 @@ class CoordinatorTerm:
             GetDefaultRetention: self.channels.defaults.get,
             SetDefaultRetention: self._stamped(self._set_default),
             requests.Broadcast: self.broadcasts.broadcast,
+            SendBroadcast: self.broadcasts.broadcast,
+            CheckBroadcast: self.broadcasts.check,
             requests.GetBroadcast: self.broadcasts.get,
             requests.ListBroadcasts: self.broadcasts.list,
             requests.ResumeBroadcast: self.broadcasts.resume,

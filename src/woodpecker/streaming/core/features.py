@@ -17,6 +17,7 @@
        grants and ACLs for groups of users, and the users of named issuers
 8      logs are split automatically, and those of a cluster that has shrunk share its PUTs
 9      slices of the archive are joined up to a gigabyte; partial archives
+10     barriers; broadcasts have properties, name their origin, share their appends and may expire
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -35,7 +36,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 9  # what this version knows
+FIRST, LEVEL = 1, 10  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
@@ -73,6 +74,8 @@ PARTIAL_ARCHIVES = 9
 STAMPS = 9
 # Earlier versions check sequence numbers in a replay, so they must not know more sessions [C732].
 SESSION_SWEEPS = 9
+# An older coordinator would drop the options of a broadcast, and not keep barriers in order [C827].
+BARRIERS = 10
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

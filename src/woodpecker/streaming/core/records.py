@@ -12,6 +12,7 @@
 ``stream/ckpt/<log id>``  CheckpointsRecord
 ``stream/b/<id>``         BroadcastRecord
 ``stream/bkey/<key>``     BroadcastKey
+``stream/bdue/<time>``    BroadcastExpiry
 ``stream/kafka``          KafkaBrokers
 ``stream/access``         access.Rules
 ``stream/restored/<p>``   backup.adoption.RestoredLog
@@ -186,6 +187,11 @@ def partition_name(topic: str, index: int) -> str:
     return f"{topic}:{index}" if index else topic
 
 
+def partition_number(record: VchannelRecord) -> int:
+    """Return the number of a partition in its topic."""
+    return int(record.name.rpartition(":")[2]) if record.topic else 0
+
+
 def topic_if_first(name: str) -> str:
     """Return ``orders`` for ``orders:0``, and "" for a name of any other form.
 
@@ -284,6 +290,24 @@ class BroadcastResult:
     seq: int = -1
     tick: int = -1
     skipped: str = ""  # why; "": it was written
+    partition: int = -1  # its number in its channel; earlier versions did not store it
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BroadcastOptions:
+    """What feature level 10 adds to a broadcast. Its record then has format 2.
+
+    Attributes:
+        shown_key: the key as its caller knows it, or "" if the client has generated it.
+        partitions: for each target of a barrier, a number that is the same for the targets of one
+            channel, and the number of the partition. It is empty for other broadcasts.
+        remember_s: how long its records stay once it is done. 0 means for ever.
+    """
+
+    shown_key: str = ""
+    properties: tuple[tuple[bytes, bytes], ...] = ()
+    partitions: tuple[tuple[int, int], ...] = ()
+    remember_s: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -299,6 +323,15 @@ class BroadcastRecord:
     state: BroadcastState = BroadcastState.PENDING
     results: tuple[BroadcastResult, ...] = ()
     reason: str = ""  # of PARKED
+    options: BroadcastOptions | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BroadcastExpiry:
+    """Finished broadcasts whose records may be removed from ``due_s``, in seconds since 1970."""
+
+    due_s: int
+    ids: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

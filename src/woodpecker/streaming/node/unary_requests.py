@@ -7,8 +7,11 @@ has acknowledged.
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
+from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA
 from woodpecker.streaming.core.access.shares import Writer
@@ -21,7 +24,7 @@ from woodpecker.streaming.core.batch_meta import (
     Keep,
     Trim,
 )
-from woodpecker.streaming.core.features import ARCHIVE, MIRRORS
+from woodpecker.streaming.core.features import ARCHIVE, BARRIERS, MIRRORS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
@@ -37,13 +40,19 @@ from woodpecker.streaming.core.write.orders import (
     judge_policy,
     judge_trim,
 )
+from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.log_batch import size_of
 from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 
 _BROADCASTS = Writer("broadcasts")  # together they get the share of one client
-_LEVELS = {"vc-policy": (ARCHIVE, "a policy"), "vc-mirror": (MIRRORS, "a mirror")}
+_LEVELS = {
+    "vc-policy": (ARCHIVE, "a policy"),
+    "vc-mirror": (MIRRORS, "a mirror"),
+    "broadcasts": (BARRIERS, "a broadcast with options"),
+}
 
 
 async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
@@ -132,7 +141,8 @@ async def append_control(
     """
     if leader.refusal is not None:
         raise Refused(leader.refusal)
-    size, most = len(request.payload), leader.settings.message_max_bytes
+    size = max([len(request.payload), *(len(one.payload) for one in request.broadcasts)])
+    most = leader.settings.message_max_bytes
     # Check the size here: the log would reject the record only after the fold had applied it.
     if size > most:
         raise InvalidRequest(f"a payload of {size} bytes; the limit is {most}")
@@ -142,13 +152,11 @@ async def append_control(
         return requests.ControlWritten(position=leader.position)
     if request.kind in _LEVELS:
         await leader.require_level(*_LEVELS[request.kind])
+    if request.kind == "broadcasts":
+        return await _append_broadcasts(leader, request)
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
-        await leader.settled()
-        # What is missing from this fold may exist on a newer leader [C7].
-        if judged.needs_proof:
-            await leader.prove()
-        raise Refused(judged.refusal)
+        raise await _confirmed(leader, judged)
     if request.kind == "vc-keep":
         leader.topic_settings.announce(request.vcid)
     if isinstance(judged, Written):
@@ -166,6 +174,40 @@ async def append_control(
     return requests.ControlWritten(
         position=Position(place.seq, 0, place.tick, place.low, leader.term)
     )
+
+
+async def _confirmed(leader: PchannelLeader, judged: Refuse) -> Refused:
+    """Return the refusal once what it rests on is certain. Raises: Refused."""
+    await leader.settled()
+    # What is missing from this fold may exist on a newer leader [C7].
+    if judged.needs_proof:
+        await leader.prove()
+    return Refused(judged.refusal)
+
+
+async def _append_broadcasts(
+    leader: PchannelLeader, request: requests.AppendControl
+) -> requests.ControlWritten:
+    """Sequence the copies in their order, and none behind one that fails [C825]. Raises: Refused."""
+    fold, vcid, places = leader.sequencer.fold, request.vcid, []
+    for copy in request.broadcasts:
+        body = Broadcast(id=copy.id, floor=request.broadcast_floor, type=copy.type)
+        judged = judge_broadcast(fold, vcid, body)
+        if isinstance(judged, Refuse):
+            raise await _confirmed(leader, judged)
+        if isinstance(judged, Written):
+            place = judged.place
+            places.append(Position(place.seq, 0, place.tick, place.low, leader.term))
+            continue
+        properties = with_origin(copy.properties, copy.origin, fold.first_offset(body, vcid, 1))
+        size_bytes = size_of(Messages(payloads=(copy.payload,), properties=(properties,)))
+        body = structs.replace(body, size_bytes=size_bytes)
+        meta = leader.write_record(body, vcid=vcid, payload=copy.payload, properties=properties)
+        leader.timers.decided()
+        leader.context.quotas.wrote(leader.name, fold, vcid, size_bytes, _BROADCASTS)
+        places.append(Position(meta.seq, 0, meta.tick, meta.column.low, leader.term))
+    await leader.settled()
+    return requests.ControlWritten(position=leader.position, positions=places)
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:

@@ -10,13 +10,14 @@ from dataclasses import field
 from typing import Generic, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.cluster.overload import Overload
 from woodpecker.streaming.core.memory import MemoryReport
-from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
+from woodpecker.streaming.core.values import ANYTHING, PartitionId, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
 
 Reply_co = TypeVar("Reply_co", covariant=True)
@@ -187,6 +188,7 @@ class AppendControl(Request["ControlWritten"]):
     Clients send vc-trim, which takes the right to manage the channel.
 
     ``kind``: vc-create, vc-delete, vc-trim, vc-keep, vc-policy (a Policy as msgpack in ``payload``), broadcast.
+    The kind broadcasts writes ``broadcasts`` in their order, and stops at one that it refuses.
     The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
     """
 
@@ -203,6 +205,7 @@ class AppendControl(Request["ControlWritten"]):
     payload: bytes = b""
     type: str = ""
     version: int | None = None  # vc-keep is refused if the channel's policy has a later one
+    broadcasts: Sequence[BroadcastCopy] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -210,6 +213,7 @@ class ControlWritten:
     """Durable; of a repeat, where the first one is. ``seq`` -1: it was so before the checkpoint."""
 
     position: Position
+    positions: Sequence[Position] = ()  # of each of ``broadcasts``
 
 
 # --- ManagerService ---
@@ -555,6 +559,9 @@ class Broadcast(Request["BroadcastInfo"]):
     payload: bytes
     type: str = ""
     resources: Sequence[str] = ()
+    # Older servers may drop these two, since they neither remove keys nor show them to consumers.
+    generated_key_s: int = 0  # the client has made the key up, and needs it for this long
+    user_prefix: str = ""  # what the server has put before the caller's key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -587,6 +594,7 @@ class BroadcastInfo:
     positions: dict[str, Position] = field(default_factory=dict)
     skipped: dict[str, str] = field(default_factory=dict)
     reason: str = ""
+    origins: dict[str, PartitionId] = field(default_factory=dict)  # of the positions, if known
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

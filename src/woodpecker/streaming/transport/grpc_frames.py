@@ -46,6 +46,7 @@ from woodpecker.streaming.message_columns import (
 )
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
+from woodpecker.streaming.requests import broadcasts as broadcast_requests
 from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
@@ -170,6 +171,7 @@ def _named() -> dict[str, type[Any]]:
             split_requests,
             backup_requests,
             group_requests,
+            broadcast_requests,
         )
         for kind in vars(module).values()
         if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or issubclass(kind, Struct))

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from woodpecker.streaming.v1 import values_pb2 as woodpecker_dot_streaming_dot_v1_dot_values__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'woodpecker/streaming/v1/broadcast.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"b\n\x10\x42roadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07targets\x18\x02 \x03(\t\x12\x0f\n\x07payload\x18\x03 \x01(\x0c\x12\x0c\n\x04type\x18\x04 \x01(\t\x12\x11\n\tresources\x18\x05 \x03(\t\"\"\n\x13GetBroadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\"\x17\n\x15ListBroadcastsRequest\"3\n\x16ResumeBroadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04skip\x18\x02 \x01(\x08\"\xdc\x02\n\rBroadcastInfo\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12H\n\tpositions\x18\x04 \x03(\x0b\x32\x35.woodpecker.streaming.v1.BroadcastInfo.PositionsEntry\x12\x44\n\x07skipped\x18\x05 \x03(\x0b\x32\x33.woodpecker.streaming.v1.BroadcastInfo.SkippedEntry\x12\x0e\n\x06reason\x18\x06 \x01(\t\x1aS\n\x0ePositionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x30\n\x05value\x18\x02 \x01(\x0b\x32!.woodpecker.streaming.v1.Position:\x02\x38\x01\x1a.\n\x0cSkippedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"K\n\rBroadcastList\x12:\n\nbroadcasts\x18\x01 \x03(\x0b\x32&.woodpecker.streaming.v1.BroadcastInfo2\xae\x03\n\x10\x42roadcastService\x12^\n\tBroadcast\x12).woodpecker.streaming.v1.BroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfo\x12\x64\n\x0cGetBroadcast\x12,.woodpecker.streaming.v1.GetBroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfo\x12h\n\x0eListBroadcasts\x12..woodpecker.streaming.v1.ListBroadcastsRequest\x1a&.woodpecker.streaming.v1.BroadcastList\x12j\n\x0fResumeBroadcast\x12/.woodpecker.streaming.v1.ResumeBroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfob\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'woodpecker/streaming/v1/broadcast.proto\x12\x17woodpecker.streaming.v1\x1a$woodpecker/streaming/v1/values.proto\"\x90\x01\n\x10\x42roadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07targets\x18\x02 \x03(\t\x12\x0f\n\x07payload\x18\x03 \x01(\x0c\x12\x0c\n\x04type\x18\x04 \x01(\t\x12\x11\n\tresources\x18\x05 \x03(\t\x12\x17\n\x0fgenerated_key_s\x18\x06 \x01(\x03\x12\x13\n\x0buser_prefix\x18\x07 \x01(\t\"\xf0\x01\n\x14SendBroadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0f\n\x07targets\x18\x02 \x03(\t\x12\x0f\n\x07payload\x18\x03 \x01(\x0c\x12\x0c\n\x04type\x18\x04 \x01(\t\x12\x11\n\tresources\x18\x05 \x03(\t\x12\x17\n\x0fgenerated_key_s\x18\x06 \x01(\x03\x12\x13\n\x0buser_prefix\x18\x07 \x01(\t\x12\x0f\n\x07\x62\x61rrier\x18\x08 \x01(\x08\x12\x35\n\nproperties\x18\t \x03(\x0b\x32!.woodpecker.streaming.v1.Property\x12\x12\n\nremember_s\x18\n \x01(\x03\"#\n\x15\x43heckBroadcastRequest\x12\n\n\x02id\x18\x01 \x01(\x03\"\'\n\x10\x42roadcastChecked\x12\x13\n\x0bis_finished\x18\x01 \x01(\x08\"\"\n\x13GetBroadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\"\x17\n\x15ListBroadcastsRequest\"3\n\x16ResumeBroadcastRequest\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0c\n\x04skip\x18\x02 \x01(\x08\"\xf8\x03\n\rBroadcastInfo\x12\n\n\x02id\x18\x01 \x01(\x03\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\r\n\x05state\x18\x03 \x01(\t\x12H\n\tpositions\x18\x04 \x03(\x0b\x32\x35.woodpecker.streaming.v1.BroadcastInfo.PositionsEntry\x12\x44\n\x07skipped\x18\x05 \x03(\x0b\x32\x33.woodpecker.streaming.v1.BroadcastInfo.SkippedEntry\x12\x0e\n\x06reason\x18\x06 \x01(\t\x12\x44\n\x07origins\x18\x07 \x03(\x0b\x32\x33.woodpecker.streaming.v1.BroadcastInfo.OriginsEntry\x1aS\n\x0ePositionsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x30\n\x05value\x18\x02 \x01(\x0b\x32!.woodpecker.streaming.v1.Position:\x02\x38\x01\x1a.\n\x0cSkippedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1aT\n\x0cOriginsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x33\n\x05value\x18\x02 \x01(\x0b\x32$.woodpecker.streaming.v1.PartitionId:\x02\x38\x01\"K\n\rBroadcastList\x12:\n\nbroadcasts\x18\x01 \x03(\x0b\x32&.woodpecker.streaming.v1.BroadcastInfo2\x83\x05\n\x10\x42roadcastService\x12^\n\tBroadcast\x12).woodpecker.streaming.v1.BroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfo\x12\x66\n\rSendBroadcast\x12-.woodpecker.streaming.v1.SendBroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfo\x12k\n\x0e\x43heckBroadcast\x12..woodpecker.streaming.v1.CheckBroadcastRequest\x1a).woodpecker.streaming.v1.BroadcastChecked\x12\x64\n\x0cGetBroadcast\x12,.woodpecker.streaming.v1.GetBroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfo\x12h\n\x0eListBroadcasts\x12..woodpecker.streaming.v1.ListBroadcastsRequest\x1a&.woodpecker.streaming.v1.BroadcastList\x12j\n\x0fResumeBroadcast\x12/.woodpecker.streaming.v1.ResumeBroadcastRequest\x1a&.woodpecker.streaming.v1.BroadcastInfob\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,22 +36,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BROADCASTINFO_POSITIONSENTRY']._serialized_options = b'8\001'
   _globals['_BROADCASTINFO_SKIPPEDENTRY']._loaded_options = None
   _globals['_BROADCASTINFO_SKIPPEDENTRY']._serialized_options = b'8\001'
-  _globals['_BROADCASTREQUEST']._serialized_start=106
-  _globals['_BROADCASTREQUEST']._serialized_end=204
-  _globals['_GETBROADCASTREQUEST']._serialized_start=206
-  _globals['_GETBROADCASTREQUEST']._serialized_end=240
-  _globals['_LISTBROADCASTSREQUEST']._serialized_start=242
-  _globals['_LISTBROADCASTSREQUEST']._serialized_end=265
-  _globals['_RESUMEBROADCASTREQUEST']._serialized_start=267
-  _globals['_RESUMEBROADCASTREQUEST']._serialized_end=318
-  _globals['_BROADCASTINFO']._serialized_start=321
-  _globals['_BROADCASTINFO']._serialized_end=669
-  _globals['_BROADCASTINFO_POSITIONSENTRY']._serialized_start=538
-  _globals['_BROADCASTINFO_POSITIONSENTRY']._serialized_end=621
-  _globals['_BROADCASTINFO_SKIPPEDENTRY']._serialized_start=623
-  _globals['_BROADCASTINFO_SKIPPEDENTRY']._serialized_end=669
-  _globals['_BROADCASTLIST']._serialized_start=671
-  _globals['_BROADCASTLIST']._serialized_end=746
-  _globals['_BROADCASTSERVICE']._serialized_start=749
-  _globals['_BROADCASTSERVICE']._serialized_end=1179
+  _globals['_BROADCASTINFO_ORIGINSENTRY']._loaded_options = None
+  _globals['_BROADCASTINFO_ORIGINSENTRY']._serialized_options = b'8\001'
+  _globals['_BROADCASTREQUEST']._serialized_start=107
+  _globals['_BROADCASTREQUEST']._serialized_end=251
+  _globals['_SENDBROADCASTREQUEST']._serialized_start=254
+  _globals['_SENDBROADCASTREQUEST']._serialized_end=494
+  _globals['_CHECKBROADCASTREQUEST']._serialized_start=496
+  _globals['_CHECKBROADCASTREQUEST']._serialized_end=531
+  _globals['_BROADCASTCHECKED']._serialized_start=533
+  _globals['_BROADCASTCHECKED']._serialized_end=572
+  _globals['_GETBROADCASTREQUEST']._serialized_start=574
+  _globals['_GETBROADCASTREQUEST']._serialized_end=608
+  _globals['_LISTBROADCASTSREQUEST']._serialized_start=610
+  _globals['_LISTBROADCASTSREQUEST']._serialized_end=633
+  _globals['_RESUMEBROADCASTREQUEST']._serialized_start=635
+  _globals['_RESUMEBROADCASTREQUEST']._serialized_end=686
+  _globals['_BROADCASTINFO']._serialized_start=689
+  _globals['_BROADCASTINFO']._serialized_end=1193
+  _globals['_BROADCASTINFO_POSITIONSENTRY']._serialized_start=976
+  _globals['_BROADCASTINFO_POSITIONSENTRY']._serialized_end=1059
+  _globals['_BROADCASTINFO_SKIPPEDENTRY']._serialized_start=1061
+  _globals['_BROADCASTINFO_SKIPPEDENTRY']._serialized_end=1107
+  _globals['_BROADCASTINFO_ORIGINSENTRY']._serialized_start=1109
+  _globals['_BROADCASTINFO_ORIGINSENTRY']._serialized_end=1193
+  _globals['_BROADCASTLIST']._serialized_start=1195
+  _globals['_BROADCASTLIST']._serialized_end=1270
+  _globals['_BROADCASTSERVICE']._serialized_start=1273
+  _globals['_BROADCASTSERVICE']._serialized_end=1916
 # @@protoc_insertion_point(module_scope)

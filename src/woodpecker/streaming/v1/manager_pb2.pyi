@@ -485,7 +485,7 @@ class PartitionEnds(_message.Message):
     def __init__(self, vcids: _Optional[_Iterable[int]] = ..., topics: _Optional[_Iterable[str]] = ..., starts: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., more: bool = ...) -> None: ...
 
 class AppendControlRequest(_message.Message):
-    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type", "version")
+    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type", "version", "broadcasts")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -499,6 +499,7 @@ class AppendControlRequest(_message.Message):
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    BROADCASTS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     kind: str
@@ -512,13 +513,32 @@ class AppendControlRequest(_message.Message):
     payload: bytes
     type: str
     version: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ...) -> None: ...
+    broadcasts: _containers.RepeatedCompositeFieldContainer[BroadcastCopy]
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ..., broadcasts: _Optional[_Iterable[_Union[BroadcastCopy, _Mapping]]] = ...) -> None: ...
+
+class BroadcastCopy(_message.Message):
+    __slots__ = ("id", "payload", "type", "properties", "key", "partitions")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    PROPERTIES_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    payload: bytes
+    type: str
+    properties: _containers.RepeatedCompositeFieldContainer[_values_pb2.Property]
+    key: str
+    partitions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, id: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., properties: _Optional[_Iterable[_Union[_values_pb2.Property, _Mapping]]] = ..., key: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ControlWritten(_message.Message):
-    __slots__ = ("position",)
+    __slots__ = ("position", "positions")
     POSITION_FIELD_NUMBER: _ClassVar[int]
+    POSITIONS_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+    positions: _containers.RepeatedCompositeFieldContainer[_values_pb2.Position]
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., positions: _Optional[_Iterable[_Union[_values_pb2.Position, _Mapping]]] = ...) -> None: ...
 
 class PauseLogRequest(_message.Message):
     __slots__ = ("pchannel", "pause_ms")

@@ -6,6 +6,7 @@ from typing import Any
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.load_reports import PastRebalance
@@ -35,6 +36,7 @@ from woodpecker.streaming.requests.backup import (
     RestoreGroup,
     RestoreShareGroup,
 )
+from woodpecker.streaming.requests.broadcasts import BroadcastChecked, CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
     ListEnds,
@@ -456,8 +458,18 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             broadcast_floor=2,
             payload=b"\x00p",
             type="t",
+            broadcasts=[
+                BroadcastCopy(
+                    id=4,
+                    payload=b"p",
+                    type="t",
+                    properties=((b"a", b"\xff"),),
+                    key="k",
+                    partitions=(0, 2),
+                )
+            ],
         ),
-        requests.ControlWritten(position=PLACE),
+        requests.ControlWritten(position=PLACE, positions=[PLACE]),
     ),
     (
         requests.AppendControl(pchannel="p0", term=3, kind="vc-delete", vcid=5),
@@ -616,6 +628,20 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         ),
         _BROADCAST,
     ),
+    (
+        SendBroadcast(
+            key="ann:change-2",
+            targets=["a"],
+            payload=b"p",
+            generated_key_s=3_600,
+            user_prefix="ann:",
+            barrier=True,
+            properties=((b"a", b"\xff"),),
+            remember_s=60,
+        ),
+        _BROADCAST,
+    ),
+    (CheckBroadcast(id=4), BroadcastChecked(is_finished=True)),
     (requests.GetBroadcast(key="change-2"), _BROADCAST),
     (requests.ListBroadcasts(), requests.BroadcastList(broadcasts=[_BROADCAST])),
     (requests.ResumeBroadcast(key="change-2", skip=True), _BROADCAST),

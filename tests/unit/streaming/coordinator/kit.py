@@ -162,6 +162,13 @@ class FakeNode:
                 pass
 
     async def manage(self, request: Request[Reply]) -> Reply:
+        if isinstance(request, AppendControl) and request.broadcasts:
+            single = replace(request, kind="broadcast", broadcasts=())
+            places = [
+                (await self.manage(replace(single, broadcast_id=copy.id))).position
+                for copy in request.broadcasts
+            ]
+            return ControlWritten(position=places[-1], positions=places)  # type: ignore[return-value]
         self.before(request)
         self.requests.append(request)
         match request:

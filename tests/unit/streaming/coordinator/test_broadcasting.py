@@ -12,6 +12,7 @@ from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import COUNTERS
+from woodpecker.streaming.core import features
 from woodpecker.streaming.core.records import BroadcastState, Counters
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import (
@@ -32,6 +33,13 @@ from woodpecker.testing.virtual import on_virtual_time
 NAMES = ["a", "b", "c"]
 
 
+@pytest.fixture(autouse=True, params=[features.BARRIERS - 1, features.BARRIERS])
+def has_locks(request, monkeypatch) -> bool:
+    """Run at both levels. At the lower one, a broadcast begins only once its resources are free."""
+    monkeypatch.setattr(features, "LEVEL", request.param)
+    return request.param < features.BARRIERS
+
+
 async def running() -> World:
     world = World(replace(DEFAULTS, pchannels=2, expected_nodes=1))
     await world.coordinator()
@@ -50,6 +58,7 @@ def appended(world: World) -> list[tuple[str, int]]:
 
 
 async def counters(world: World) -> Counters:
+    await world.sleep(0.1)  # An id is released after its caller has got the result.
     record = (await world.records.load(COUNTERS)).record
     assert record is not None
     return record
@@ -170,7 +179,7 @@ async def test_a_deleted_target_is_skipped() -> None:
 
 
 @on_virtual_time
-async def test_what_does_not_heal_is_parked_and_a_person_decides() -> None:
+async def test_what_does_not_heal_is_parked_and_a_person_decides(has_locks) -> None:
     world = await running()
     world.nodes["n1"].before = refusing("b", ErrorCode.INVALID)
     info = await world.ask(Broadcast(key="k", targets=NAMES, payload=b"x", resources=["r"]))
@@ -182,7 +191,9 @@ async def test_what_does_not_heal_is_parked_and_a_person_decides() -> None:
     )
     await world.sleep(5)
     assert not waiting.done(), "those that share a resource would overtake it"
-    assert [b.key for b in (await world.ask(ListBroadcasts())).broadcasts] == ["k"]
+    listed = [b.key for b in (await world.ask(ListBroadcasts())).broadcasts]
+    assert listed == (["k"] if has_locks else ["k", "k3"])
+    assert "b" not in dict(appended(world))
     again = await world.ask(ResumeBroadcast(key="k"))
     assert again.state == "parked"
     world.nodes["n1"].before = lambda _: None
@@ -210,7 +221,7 @@ async def test_a_parked_broadcast_may_be_skipped_also_by_the_next_coordinator() 
 
 
 @on_virtual_time
-async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks() -> None:
+async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks(has_locks) -> None:
     world = await running()
     world.nodes["n1"].before = refusing("b", ErrorCode.UNKNOWN)
     first = world.runtime.spawn(
@@ -226,7 +237,8 @@ async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks(
         world.ask(Broadcast(key="k2", targets=NAMES, payload=b"2", resources=["r"])), "later"
     )
     await world.sleep(5)
-    assert {number for _, number in appended(world)} == {1}
+    begun = (1,) if has_locks else (1, 2)
+    assert sorted(appended(world)) == [(name, number) for name in "ac" for number in begun]
     world.nodes["n1"].before = lambda _: None
     info: BroadcastInfo = await later
     assert info.state == "done" and info.id == 2

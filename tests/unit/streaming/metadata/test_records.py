@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.compatibility.golden.access_samples import ISSUER_KEYS
+from tests.compatibility.golden.broadcast_samples import EXPIRY
 from tests.compatibility.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
@@ -109,6 +110,7 @@ SAMPLES = [
     ISSUER_KEYS,
     SettingsNote(),
     StampRecord(number=1, token="a"),
+    EXPIRY,
 ]
 
 
@@ -217,7 +219,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of later records are in tests/compatibility/golden.
-    for line, record in zip(lines, SAMPLES[:-10], strict=True):
+    for line, record in zip(lines, SAMPLES[:-11], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 

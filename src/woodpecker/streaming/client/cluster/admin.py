@@ -39,6 +39,11 @@ class AdminClient:
         self._env.routing.start()
 
     @property
+    def environment(self) -> Environment:
+        """The state that this client's requests share."""
+        return self._env
+
+    @property
     def routing(self) -> Routing:
         """The routing state, which knows the addresses in use and why they do not respond."""
         return self._env.routing

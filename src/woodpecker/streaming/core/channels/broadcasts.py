@@ -10,21 +10,34 @@ each target -> the results, DONE -> the id is no longer listed -> locks freed.
   take no id afterwards. So what the new one finds is all there is, and locks made from it are all there are. (Else two
   broadcasts that share a resource get different orders on different logs.)
 - A listed id without a record gets a tombstone: whoever wanted to begin under it finds that out.
+- [C825] Barriers, and broadcasts that share a resource, reach each partition in the order of their ids. From
+  feature level 10 on, that replaces the locks, so all their other steps overlap.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Protocol, TypeVar
 
+from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastCopy
 from woodpecker.streaming.core.records import (
+    BroadcastExpiry,
     BroadcastRecord,
     BroadcastResult,
     BroadcastState,
     Counters,
+    VchannelRecord,
+    partition_number,
 )
+from woodpecker.streaming.core.values import Properties
 
 NEVER_BEGUN = "never begun"
+GENERATED_KEY_S = 3_600  # the least time for which a key that the client has generated is kept
+REMEMBER_MAX_S = 1 << 32
+# With its origin added, a message still stays below the limits of all other messages.
+MOST_PROPERTIES, PROPERTIES_MAX_BYTES = 1_000, 32 << 10
+_BARRIERS = "\0barriers"  # the order that all barriers share
 
 
 class Deposed(Exception):
@@ -57,6 +70,11 @@ def floor(counters: Counters) -> int:
     return min(counters.unfinished, default=counters.next_broadcast)
 
 
+def is_finished(counters: Counters, number: int) -> bool:
+    """Whether an id was given out and released. If it then has no record, that has expired."""
+    return number < counters.next_broadcast and number not in counters.unfinished
+
+
 def tombstone(number: int) -> BroadcastRecord:
     """In the place of a record that was never written."""
     return BroadcastRecord(
@@ -80,6 +98,96 @@ def missing(record: BroadcastRecord) -> Sequence[tuple[str, int]]:
     return [target for target in record.targets if target[0] not in known]
 
 
+def problem_of(properties: Properties) -> str:
+    """Say why a broadcast cannot have these properties, or return ""."""
+    size_bytes = sum(len(name) + len(value) for name, value in properties)
+    if len(properties) > MOST_PROPERTIES or size_bytes > PROPERTIES_MAX_BYTES:
+        return (
+            f"{len(properties)} properties of {size_bytes} bytes: a broadcast may have "
+            f"{MOST_PROPERTIES} of {PROPERTIES_MAX_BYTES} bytes in all"
+        )
+    names = [name for name, _ in properties]
+    if len(set(names)) < len(names):
+        return "two properties have the same name"
+    for name in names:
+        if name == ORIGIN or name.startswith(b"\0"):
+            return f"the name of the property {name!r} is reserved: choose another"
+    return ""
+
+
+def partitions_of(targets: Sequence[VchannelRecord]) -> tuple[tuple[int, int], ...]:
+    """Return the ``partitions`` of a barrier's options."""
+    channels: dict[str, int] = {}
+    return tuple(
+        (channels.setdefault(one.topic or one.name, len(channels)), partition_number(one))
+        for one in targets
+    )
+
+
+def copies_of(record: BroadcastRecord) -> dict[tuple[str, int], BroadcastCopy]:
+    """Return the message for each target that has no result."""
+    copy = BroadcastCopy(id=record.id, payload=record.payload, type=record.type)
+    if (options := record.options) is not None:
+        copy = replace(copy, key=options.shown_key, properties=options.properties)
+    if options is None or not options.partitions:
+        return dict.fromkeys(missing(record), copy)
+    numbers: dict[int, list[int]] = {}
+    for channel, number in sorted(options.partitions):
+        numbers.setdefault(channel, []).append(number)
+    copies = {channel: replace(copy, partitions=tuple(all_)) for channel, all_ in numbers.items()}
+    places = dict(zip(record.targets, options.partitions, strict=True))
+    return {target: copies[places[target][0]] for target in missing(record)}
+
+
+def orders_of(record: BroadcastRecord) -> frozenset[str]:
+    """Two broadcasts that share one of these have the same order in all partitions."""
+    is_barrier = record.options is not None and bool(record.options.partitions)
+    return frozenset((*record.resources, _BARRIERS) if is_barrier else record.resources)
+
+
+class Due(Protocol):
+    """A broadcast with an id that a partition may still get."""
+
+    @property
+    def orders(self) -> frozenset[str]:
+        """What ``orders_of`` returns for it."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it has begun, is stamped and is not parked."""
+
+
+AnyDue = TypeVar("AnyDue", bound=Due)
+
+
+def sendable(waiting: Iterable[AnyDue]) -> list[AnyDue]:
+    """Return what one request may append to a partition, given all that is due there by id [C825].
+
+    A copy is sent only behind the lower ones of its orders that are not known to be written. The
+    leader writes a request from its start and skips repeats, so this holds however late it arrives.
+    Any beginning of the result may be sent too.
+    """
+    found: list[AnyDue] = []
+    held: set[str] = set()
+    for one in waiting:
+        if one.is_ready and held.isdisjoint(one.orders):
+            found.append(one)
+        else:
+            held |= one.orders
+    return found
+
+
+def remembered_s(record: BroadcastRecord) -> int:
+    """Return for how long the records of a broadcast stay from now on, or 0 if they do not expire."""
+    is_done = record.state is BroadcastState.DONE
+    return record.options.remember_s if is_done and record.options is not None else 0
+
+
+def with_expiry(new: BroadcastExpiry, before: BroadcastExpiry | None) -> BroadcastExpiry:
+    """Return an expiry record that has the ids of both."""
+    return new if before is None else replace(new, ids=tuple(sorted({*before.ids, *new.ids})))
+
+
 def settled(
     before: BroadcastRecord, results: Iterable[BroadcastResult], faults: Mapping[str, str]
 ) -> BroadcastRecord:
@@ -95,9 +203,12 @@ def settled(
     if faults:
         reason = "; ".join(f"{name}: {why}" for name, why in sorted(faults.items()))
         return replace(before, results=ordered, state=BroadcastState.PARKED, reason=reason)
-    return replace(
+    done = replace(
         before, results=ordered, state=BroadcastState.DONE, reason="", payload=b"", resources=()
     )
+    if done.options is None:
+        return done
+    return replace(done, options=replace(done.options, properties=(), partitions=()))
 
 
 def resumed(before: BroadcastRecord, *, skip: bool) -> BroadcastRecord:

@@ -134,6 +134,7 @@ class Announced:
     targets: tuple[str, ...]
     resources: tuple[str, ...] = ()
     positions: dict[str, Position] | None = None
+    is_barrier: bool = False
 
 
 @dataclass(slots=True, kw_only=True)

@@ -7,7 +7,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from msgspec import structs
@@ -16,7 +15,6 @@ from woodpecker.core import transitions
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.read import consumer as client_consumer
 from woodpecker.streaming.client.write.in_flight import Draft
-from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.core.access.permissions import Permissions
 from woodpecker.streaming.core.archive import freeing
@@ -200,10 +198,15 @@ def stream_broadcast_floor_is_too_high() -> Patches:
 @mutant("locks are made again before a new coordinator takes anything", STREAM)
 def stream_broadcast_locks_are_not_rebuilt() -> Patches:
     async def hasty(self: Any) -> None:
-        await self._change(partial(broadcasting._fenced, self._epoch))
+        await self._ids.fence()
         self._is_ready = True
 
     return [(BroadcastManager, "_rebuild", hasty)]
+
+
+@mutant("a barrier waits for the lower ones that are not ready", STREAM)
+def stream_barriers_overtake() -> Patches:
+    return [(broadcasts, "sendable", lambda waiting: [one for one in waiting if one.is_ready])]
 
 
 @mutant("an ephemeral message waits for what is in flight", STREAM)

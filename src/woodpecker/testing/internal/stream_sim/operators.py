@@ -73,6 +73,8 @@ class BroadcasterUser:
                 key = f"{self._slot}-{len(self._mine)}"
                 targets = tuple(rng.sample(names, rng.randint(1, len(names))))
                 one = Announced(key, key.encode(), targets, rng.choice(RESOURCES))
+                # A store that is upgraded during the run refuses barriers until then.
+                one.is_barrier = plan.migrate_s is None and len(self._mine) % 3 > 0
                 self._mine.append(one)
                 await self._tell(client, one)
 
@@ -80,7 +82,12 @@ class BroadcasterUser:
         while True:
             try:
                 positions = await client.broadcast(
-                    one.targets, one.payload, key=one.key, type="a", resources=one.resources
+                    one.targets,
+                    one.payload,
+                    key=one.key,
+                    type="a",
+                    resources=one.resources,
+                    barrier=one.is_barrier,
                 )
             except (Unavailable, OutcomeUnknown):
                 await asyncio.sleep(AGAIN_S)

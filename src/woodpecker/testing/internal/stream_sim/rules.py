@@ -212,13 +212,13 @@ def broadcast(one: Announced, histories: Mapping[str, History]) -> Faults:
 
 
 def broadcast_order(all_: Sequence[Announced], histories: Mapping[str, History]) -> Faults:
-    """S12: two that share a resource have one order on all channels that got both."""
+    """S12: two barriers, or two that share a resource, have one order on all channels that got both."""
     places = {
         name: {message.payload: message.position for message in history.all}
         for name, history in histories.items()
     }
     for one, other in combinations(all_, 2):
-        if not set(one.resources) & set(other.resources):
+        if not (set(one.resources) & set(other.resources) or (one.is_barrier and other.is_barrier)):
             continue
         both = [
             name

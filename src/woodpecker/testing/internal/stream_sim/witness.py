@@ -11,16 +11,22 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
 from woodpecker.streaming.codec import cursors, records
 from woodpecker.streaming.codec.records import BROADCASTS, CHECKPOINTS
+from woodpecker.streaming.core.channels.broadcasts import orders_of
 from woodpecker.streaming.core.records import BroadcastRecord, BroadcastState, CheckpointsRecord
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.testing.sim.witness import Witness
 
 
 class StreamWitness(Witness):
-    """Also checks the claims and checkpoints of leaders, cursors, and the locks of broadcasts."""
+    """Also checks the claims and checkpoints of leaders, cursors, and the order of broadcasts."""
 
     @cached_property
     def _pending(self) -> dict[int, BroadcastRecord]:
+        return {}
+
+    @cached_property
+    def _done(self) -> dict[int, tuple[frozenset[str], dict[tuple[str, int], int]]]:
+        """By id, the orders of each finished broadcast and its seq in each target."""
         return {}
 
     @cached_property
@@ -38,7 +44,7 @@ class StreamWitness(Witness):
         elif key.startswith(keys.CURSORS) and vcid_of(keys.parse_cursor(key)[1]) is not None:
             self._check_cursor(key, decode_cursor(value))
         elif key.startswith(BROADCASTS.prefix):
-            self._check_locks(records.decode(value, BroadcastRecord, where=key))
+            self._check_broadcast(records.decode(value, BroadcastRecord, where=key))
 
     def _check_cursor(self, key: str, cursor: Cursor) -> None:
         done = cursors.decode_cursor(cursor.data, position=cursor.position, where=key).done
@@ -48,14 +54,27 @@ class StreamWitness(Witness):
         if 0 <= done.low < cursor.position and cursor.position != before:
             self._fail("C22", f"{key} holds the log from {cursor.position}, but resumes at {done}")
 
-    def _check_locks(self, record: BroadcastRecord) -> None:
-        self._pending.pop(record.id, None)
+    def _check_broadcast(self, record: BroadcastRecord) -> None:
+        begun = self._pending.pop(record.id, None)
+        if record.state is BroadcastState.DONE and begun is not None:
+            self._check_order(orders_of(begun), record)
         if record.state is not BroadcastState.PENDING:
             return
-        for other in self._pending.values():
+        # Only broadcasts below feature level 10 take locks.
+        for other in self._pending.values() if record.options is None else ():
             if not set(other.resources).isdisjoint(record.resources):
                 self._fail("S12", f"{record} began while {other} held one of its resources")
         self._pending[record.id] = record
+
+    def _check_order(self, orders: frozenset[str], done: BroadcastRecord) -> None:
+        vcids = dict(done.targets)
+        seqs = {(one.channel, vcids[one.channel]): one.seq for one in done.results if one.seq >= 0}
+        for number, (other_orders, other_seqs) in self._done.items():
+            if number != done.id and not orders.isdisjoint(other_orders):
+                for target in sorted(seqs.keys() & other_seqs.keys()):
+                    if (number < done.id) != (other_seqs[target] < seqs[target]):
+                        self._fail("C825", f"{done} and {number} are swapped in {target}")
+        self._done[done.id] = orders, seqs
 
     def _check_checkpoints(self, key: str, record: CheckpointsRecord) -> None:
         manifest = self._last.get(records.name_of(key, CHECKPOINTS))

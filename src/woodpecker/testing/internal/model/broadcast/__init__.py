@@ -1,1 +1,1 @@
-"""Broadcasts as a model; see ``model.py``."""
+"""Broadcasts as models; see ``model.py``, and ``order.py`` for barriers."""

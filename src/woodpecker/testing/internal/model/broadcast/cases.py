@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -9,6 +10,7 @@ from woodpecker.streaming.core.channels import broadcasts
 from woodpecker.streaming.core.records import Counters
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.broadcast.model import BroadcastModel, Rules, Setup
+from woodpecker.testing.internal.model.broadcast.order import Due, OrderModel, OrderRules
 
 CRASH = Setup(is_zombie=False)
 ZOMBIE = Setup()
@@ -22,6 +24,22 @@ def _world(setup: Setup) -> cases.World:
 def _mutant(name: str, setup: Setup, rules: Rules) -> cases.Mutant:
     make = partial(BroadcastModel, setup, rules)
     return cases.Mutant(name=name, make=make, goal=BroadcastModel.is_good)
+
+
+def _order_world(barriers: int, coordinators: int) -> cases.World:
+    make = partial(OrderModel, barriers, coordinators)
+    name = f"{barriers} barriers, {coordinators} coordinators"
+    return cases.World(name=name, make=make, goal=OrderModel.is_good)
+
+
+def _order_mutant(name: str, rules: OrderRules) -> cases.Mutant:
+    # Without a goal, only two orders that differ can catch it.
+    return cases.Mutant(name=name, make=partial(OrderModel, 2, 2, rules))
+
+
+def overtakes(waiting: Iterable[Due]) -> list[Due]:
+    """A barrier that is not ready holds back no other."""
+    return [one for one in waiting if one.is_ready]
 
 
 def unfenced(counters: Counters, _: int) -> Counters:
@@ -50,6 +68,8 @@ WORLDS = (
     _world(replace(ZOMBIE, numbers=2)),
     _world(ZOMBIE),
     _world(Setup(elections=3, numbers=3)),
+    _order_world(3, 1),
+    _order_world(2, 2),
 )
 
 MUTANTS = (
@@ -65,6 +85,11 @@ MUTANTS = (
     _mutant("a listed id without a record is only struck off", ZOMBIE, Rules(buries=False)),
     _mutant("a broadcast begins without its key", CRASH, Rules(has_keys=False)),
     _mutant("an id is struck off before all logs have it", CRASH, Rules(unlists_early=True)),
+    _order_mutant("a barrier overtakes one that is not ready", OrderRules(sendable=overtakes)),
+    _order_mutant("a leader writes past a refused barrier", OrderRules(stops_at_a_refusal=False)),
+    _order_mutant("a barrier in flight holds back no other", OrderRules(waits_for_the_reply=False)),
+    _order_mutant("a barrier begins before the takeover", OrderRules(takes_over_first=False)),
+    _order_mutant("a replaced coordinator begins a barrier", OrderRules(buries=False)),
 )
 
 BROADCAST = cases.Part(name="broadcast", worlds=WORLDS, mutants=MUTANTS)

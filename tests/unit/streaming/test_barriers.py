@@ -1,0 +1,230 @@
+"""Barriers name their partitions, keep one order, and stay what they are wherever they are stored."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+import pytest
+from tests.unit.streaming.split_kit import run_cluster
+from tests.unit.streaming.test_colon_names import service
+
+import woodpecker as wp
+from woodpecker.bench.distant.broadcasts import barrier_costs
+from woodpecker.bench.distant.model import run_model
+from woodpecker.errors import InvalidRequest, OutcomeUnknown
+from woodpecker.streaming.client.broadcasts import is_finished
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.codec.broadcast_origin import origin_in
+from woodpecker.streaming.core import features
+from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.write.admission import Refuse
+from woodpecker.streaming.metadata.features import raise_level
+from woodpecker.streaming.node import unary_requests
+from woodpecker.streaming.requests import ResumeBroadcast
+from woodpecker.testing.virtual import on_virtual_time
+
+
+async def read(channel):
+    return [one async for one in channel.consume(end="tail")]
+
+
+async def origins(channel):
+    """Return the origins of the broadcasts in each partition."""
+    parts = [await read(channel.partition(number)) for number in range(channel.partitions)]
+    return [[one.broadcast for one in part if one.broadcast] for part in parts]
+
+
+@on_virtual_time
+async def test_a_barrier_names_the_partitions_of_each_channel():
+    async with service("*") as (ann, _, _):
+        rows = await ann.create_channel("rows", partitions=3)
+        names = ["rows:2", "db:5432", "rows:0", "db"]
+        await ann.broadcast(names, b"x", key="k", barrier=True, type="t", properties={"by": "ann"})
+        barrier = partial(BroadcastOrigin, id=1, key="k", is_barrier=True)
+        of_rows = [barrier(partitions=(0, 2))]
+        assert await origins(rows) == [of_rows, [], of_rows]
+        assert await origins(await ann.open_channel("db")) == [[barrier(partitions=(0, 1))]] * 2
+        (one,) = await read(await ann.open_channel("db:5432"))
+        assert one.broadcast == barrier(partitions=(0,))
+        assert (one.payload, one.key, one.type) == (b"x", None, "t")
+        assert (one.properties, one.pairs) == ({b"by": b"ann"}, ((b"by", b"ann"),))
+        wanted = wp.Where(properties={"by": "ann"})
+        assert len([one async for one in rows.consume(end="tail", where=wanted)]) == 2
+
+
+@on_virtual_time
+async def test_another_broadcast_names_its_key_if_it_has_one():
+    async with service("db") as (ann, _, _):
+        await ann.broadcast(["db:1"], b"x", key="k")
+        await ann.broadcast(["db:1"], b"x")
+        await ann.broadcast(["db:1"], b"x")
+        channel = await ann.open_channel("db:1")
+        expected = [BroadcastOrigin(id=1, key="k"), BroadcastOrigin(id=2), BroadcastOrigin(id=3)]
+        found = [(one.broadcast, one.properties) for one in await read(channel)]
+        assert found == [(origin, {}) for origin in expected]
+        async with channel.subscribe("jobs", shared=True) as jobs:
+            assert (await anext(jobs)).broadcast == expected[0]
+
+
+@on_virtual_time
+async def test_the_positions_of_a_broadcast_know_their_partitions():
+    async with service("db*") as (ann, _, _):
+        positions = await ann.broadcast(["db:0", "db:1", "db:5432"], b"x")
+        numbers = {name: one.partition for name, one in positions.items()}
+        assert numbers == {"db:0": 0, "db:1": 1, "db:5432": 0}
+        channel = await ann.open_channel("db:1")
+        assert len([one async for one in channel.consume(positions["db:1"], end="tail")]) == 1
+        with pytest.raises(InvalidRequest):
+            await anext(channel.consume(positions["db:5432"]))
+
+
+@on_virtual_time
+async def test_a_forwarded_barrier_is_an_ordinary_message():
+    async with service("db") as (ann, _, _):
+        await ann.broadcast(["db"], b"x", barrier=True)
+        channel = await ann.open_channel("db:0")
+        (barrier,) = await read(channel)
+        async with channel.producer() as producer:
+            await producer.send_many([barrier])
+            # An older client, or Kafka's, passes the origin on like any other property.
+            await producer.send(b"x", properties=barrier._properties)
+        assert [bool(one.broadcast) for one in await read(channel)] == [True, False, False]
+
+
+@pytest.mark.parametrize("value", [b"", b"\xff", b"[]", b'{"id":"1","offset":0}', b"[" * 60_000])
+def test_a_producers_own_property_of_that_name_is_no_origin(value):
+    assert origin_in(((ORIGIN, value),), 0) is None
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"barrier": "no"}, "True or False"),
+        ({"remember_s": 5}, "give a key too"),
+        ({"key": "k", "remember_s": 0}, "whole seconds"),
+        ({"key": "k", "remember_s": 1.5}, "whole seconds"),
+        ({"key": "k", "remember_s": 1 << 70}, "whole seconds"),
+        ({"properties": {ORIGIN: b"{}"}}, "reserved"),
+        ({"properties": {"a": bytes(32 << 10)}}, "32768 bytes in all"),
+        ({"properties": {str(name): "" for name in range(1_001)}}, "1001 properties"),
+    ],
+)
+@on_virtual_time
+async def test_bad_options_are_refused_before_anything_is_sent(options, text):
+    async with service("db") as (ann, _, _):
+        with pytest.raises(InvalidRequest, match=text):
+            await ann.broadcast(["db"], b"x", **options)
+        assert await read(await ann.open_channel("db")) == []
+
+
+@on_virtual_time
+async def test_the_largest_barriers_are_written_at_once():
+    async with service("db") as (ann, _, _):
+        properties = {f"{name:04}": bytes(28) for name in range(1_000)}
+        send = partial(ann.broadcast, ["db:0"], bytes(64 << 10), barrier=True)
+        await asyncio.gather(*(send(properties=properties) for _ in range(12)))
+        found = await read(await ann.open_channel("db"))
+        assert [len(one.properties) for one in found] == [1_000] * 12
+
+
+def test_a_lower_feature_level_refuses_each_option_by_name(monkeypatch):
+    monkeypatch.setattr(features, "LEVEL", features.BARRIERS - 1)
+
+    async def scenario(cluster):
+        rows = await cluster.client.create_channel("rows")
+        send = partial(cluster.client.broadcast, ["rows"], b"x")
+        for name, value in ("barrier", True), ("properties", {"a": "b"}), ("remember_s", 5):
+            with pytest.raises(InvalidRequest, match=f"{name}.* needs feature level 10"):
+                await send(key="k", **{name: value})
+        await send()
+        await raise_level(cluster.records)
+        await send(key="k", barrier=True)
+        assert [one.broadcast and one.broadcast.key for one in await read(rows)] == [None, "k"]
+
+    run_cluster(scenario, members=1)
+
+
+@pytest.mark.parametrize("skip", [False, True])
+@on_virtual_time
+async def test_a_parked_barrier_holds_back_later_ones_and_a_skip_can_be_noticed(monkeypatch, skip):
+    async with service("db") as (ann, admin, _):
+        channel, judge = await ann.open_channel("db"), unary_requests.judge_broadcast
+
+        def refusing(fold, vcid, body):
+            if (vcid, body.id) == (channel.partition(1).vcid, 2):
+                return Refuse(refusal=Refusal(kind=ErrorCode.INVALID, message="no"))
+            return judge(fold, vcid, body)
+
+        monkeypatch.setattr(unary_requests, "judge_broadcast", refusing)
+        first, parked, last = (
+            asyncio.ensure_future(admin.broadcast(["db"], b"x", key=key, barrier=True))
+            for key in "abc"
+        )
+        await first
+        with pytest.raises(OutcomeUnknown, match="woodpecker broadcast resume b"):
+            await parked
+        await ann.broadcast(["db:1"], b"no barrier", key="d")
+        await asyncio.sleep(5)
+        assert [[one.key for one in part] for part in await origins(channel)] == [
+            ["a", "b", "c"],
+            ["a", "d"],
+        ]
+        finished = [await is_finished(ann.environment, number) for number in (1, 2, 3)]
+        assert finished == [True, False, False]
+        monkeypatch.undo()
+        await ask_coordinator(admin.environment, ResumeBroadcast(key="b", skip=skip), "resume")
+        await last
+        await asyncio.sleep(1)
+        assert await is_finished(ann.environment, 2)
+        keys = "".join(one.key for one in (await origins(channel))[1])
+        assert keys == ("adc" if skip else "adbc")
+
+
+@pytest.mark.deep
+def test_barriers_keep_their_order_through_a_split_and_the_death_of_the_coordinator():
+    async def scenario(cluster):
+        rows = await cluster.client.create_channel("rows", partitions=3)
+        await cluster.grow(3)
+
+        async def call():
+            for _ in range(10):
+                await cluster.client.broadcast(["rows"], b"x", barrier=True)
+                await asyncio.sleep(0.3)
+
+        calls = asyncio.gather(*(call() for _ in range(8)))
+        await cluster.split("p0", n1=[rows.partition(1).vcid], n2=[rows.partition(2).vcid])
+        assert not calls.done()
+        cluster.kill("n0")
+        await calls
+        first, *others = await origins(rows)
+        assert len(set(first)) == len(first) == 80 and others == [first, first]
+
+    run_cluster(scenario)
+
+
+@pytest.mark.deep
+def test_compaction_keeps_a_barrier_and_the_row_that_has_its_key():
+    async def scenario(cluster):
+        rows = await cluster.client.create_channel("rows", compact=True)
+        async with rows.producer() as producer:
+            await producer.send_many([wp.Message(b"old", key="k")] * 50)
+            await producer.send(b"new", key="k")
+            await cluster.client.broadcast(["rows"], b"barrier", key="k", barrier=True)
+        (before,) = await origins(rows)
+        while len(found := await read(rows)) > 2:
+            await asyncio.sleep(60)
+        assert [(one.payload, one.broadcast) for one in found] == [
+            (b"new", None),
+            (b"barrier", *before),
+        ]
+
+    run_cluster(scenario, members=1, timeout_s=3_600)
+
+
+@pytest.mark.deep
+def test_concurrent_barriers_share_their_writes():
+    # The time is virtual, and counts round trips to a bucket whose PUTs take 100 ms.
+    costs = run_model(partial(barrier_costs, callers=64, each=10))
+    assert costs.barriers_s >= 40 and costs.puts < 5, costs
