@@ -59,7 +59,9 @@ class Relay:
             await anext(one async for one in messages if one.payload == b"%d" % number)
 
     async def broadcast(self, number):
-        await self._trial.client.broadcast([RELAY], b"%d" % number, key=self.key(number))
+        await self._trial.client.broadcast(
+            [RELAY], b"%d" % number, key=self.key(number), barrier=number % 2 > 0
+        )
 
     async def finish(self, _number):
         await self._jobs.ack(await anext(self._jobs))

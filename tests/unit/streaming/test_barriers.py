@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 
 import pytest
+from tests.unit.streaming.mirror_kit import Copier
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_colon_names import service
 
@@ -13,6 +14,7 @@ import woodpecker as wp
 from woodpecker.bench.distant.broadcasts import barrier_costs
 from woodpecker.bench.distant.model import run_model
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
+from woodpecker.kafka.backend.native import batch_of
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.broadcast_origin import origin_in
@@ -20,6 +22,7 @@ from woodpecker.streaming.core import features
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Refuse
+from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node import unary_requests
 from woodpecker.streaming.requests import ResumeBroadcast
@@ -91,6 +94,20 @@ async def test_a_forwarded_barrier_is_an_ordinary_message():
             # An older client, or Kafka's, passes the origin on like any other property.
             await producer.send(b"x", properties=barrier._properties)
         assert [bool(one.broadcast) for one in await read(channel)] == [True, False, False]
+
+
+@on_virtual_time
+async def test_a_mirror_of_what_kafkas_clients_get_keeps_the_barrier():
+    async with service("db") as (_, admin, _):
+        source = await admin.open_channel("db:0")
+        await admin.broadcast(["db:0"], b"x", barrier=True, type="t", properties={"by": "ann"})
+        (barrier,) = await read(source)
+        copier = Copier(admin, "copy")
+        await copier.create()
+        columns = Messages(payloads=[b"x"], properties=[barrier._properties], types=["t"])
+        await copier.append(0, 1, batch_of(columns, offset=0, ticks=[barrier.tick], leader_epoch=0))
+        (copy,) = await read(await admin.open_channel("copy"))
+        assert (copy.broadcast, copy.properties["by"]) == (barrier.broadcast, b"ann")
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff", b"[]", b'{"id":"1","offset":0}', b"[" * 60_000])
