@@ -210,7 +210,12 @@ class BlockingClient(Client):
 
     @_blocking_step
     def consume(self, client, name):
-        return list(map(_pair, client.open_channel(name).consume(end="tail")))
+        channel = client.open_channel(name)
+        with channel.consume_batches(end="tail") as batches:
+            first = next(batches, [])
+            stored = [position.to_string() for position in batches.positions()]
+        rest = channel.consume(list(map(wp.Position.from_string, stored)), end="tail")
+        return list(map(_pair, [*first, *rest]))
 
     @_blocking_step
     def add_partitions(self, client, name, count):
