@@ -41,6 +41,7 @@ PARTS = (
     "distant_kafka",
     "modes",
     "restart",
+    "merging",
     "rebalance",
     "backup_pause",
     "transactions",

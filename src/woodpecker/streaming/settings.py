@@ -37,7 +37,6 @@ class StreamSettings:
     checkpoint_bytes: int = 64 * MIB
     checkpoint_age_ms: int = 60_000
     tick_step_us: int = 5_000_000
-    tick_ahead_us: int = 60_000_000
     idle_signal_ms: int = 200
     session_ttl_ms: int = 10_000
     beat_ms: int = 3_000

@@ -6,19 +6,22 @@ They have no journals, because the mode is ``object``.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import cast
+from typing import TypeVar, cast
 
 from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.server.tally import Tally
-from woodpecker.streaming.client.client import TIMEOUT_S
+from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member, Roles
@@ -29,9 +32,30 @@ from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
 from woodpecker.streaming.transport.memory import DEAD_AFTER_MS, MemoryNetwork, Way
 from woodpecker.testing.internal.members import SimulatedMember
-from woodpecker.testing.sim.loop import Process, SimLoop
+from woodpecker.testing.sim.loop import Process, SimLoop, simulated_loop
+
+T = TypeVar("T")
 
 POLL_S = 0.1
+
+
+def run_simulated(work: Callable[[], Awaitable[T]]) -> T:
+    """Run ``work`` on a new ``SimLoop``. In a running loop, call it in a thread.
+
+    Raises: Unavailable: a member has failed.
+    """
+    level = logging.root.manager.disable
+    # The members would warn of each death.
+    logging.disable(logging.WARNING)
+    try:
+        with simulated_loop() as loop:
+            result = loop.run_until_complete(work())
+            if loop.complaints:
+                raise Unavailable(f"a simulated member has failed: {loop.complaints[0]}")
+            logging.disable()
+            return result
+    finally:
+        logging.disable(level)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +109,11 @@ class SimulatedCluster:
         while started.member.node is None or not started.member.node.is_known:  # noqa: ASYNC110  nothing signals it
             await asyncio.sleep(POLL_S)
         self.members[name] = started
+
+    def client(self) -> StreamingClient:
+        """Return a native client of the running members, for ``async with``."""
+        addresses = [member.address for member in self.members.values()]
+        return StreamingClient(self._network.dialer(), addresses, runtime=self.bucket.runtime)
 
     def crash(self, name: str) -> None:
         """Kill a member's process. Its machine resets the connections and refuses new ones."""

@@ -11,7 +11,7 @@ from contextvars import Context
 from dataclasses import dataclass, replace
 from types import CodeType, FrameType, FunctionType, ModuleType
 
-from woodpecker.bench.company.cluster import POLL_S, RunningMember, SimulatedCluster
+from woodpecker.bench.company.cluster import POLL_S, RunningMember, SimulatedCluster, run_simulated
 from woodpecker.bench.company.tenants import PATIENCE_S, Tenant, with_tenants
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import ModelBucket
@@ -22,7 +22,6 @@ from woodpecker.streaming.metadata.access import KNOWN_MS
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.pipe import Pipe
-from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.virtual import VirtualRuntime
 
 TENANTS_AT_ONCE = 250
@@ -77,18 +76,7 @@ def company_costs(
         await asyncio.sleep(settle_s)
         return await _measure(cluster, clients, idle_s)
 
-    level = logging.root.manager.disable
-    # The members would warn of each death.
-    logging.disable(logging.WARNING)
-    try:
-        with simulated_loop() as loop:
-            costs = loop.run_until_complete(run())
-            if loop.complaints:
-                raise Unavailable(f"a simulated member has failed: {loop.complaints[0]}")
-            logging.disable()
-            return costs
-    finally:
-        logging.disable(level)
+    return run_simulated(run)
 
 
 async def _until_all_lead(cluster: SimulatedCluster) -> None:

@@ -104,8 +104,8 @@ class Message:
         key: Up to 4 KiB of bytes, or None.
         type: A label of your choice, up to 256 characters, or None.
         tick: The time at which the leader accepted the message, in microseconds since 1970. After
-            a leader's crash it can be up to a minute ahead, so it orders messages only within one
-            log. It is -1 in a message that you created.
+            a leader's crash it can be up to 5 seconds ahead, for up to 25 seconds. It
+            is -1 in a message that you created.
         is_ephemeral: Whether it was sent only to connected consumers, without being stored.
     """
 

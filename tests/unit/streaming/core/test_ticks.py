@@ -6,13 +6,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from woodpecker.streaming.core.write.ticks import (
+    MOST_CRASH_LEAD_US,
     MOST_LEAD_US,
-    IdleSteps,
     TickClock,
     Ticks,
     next_limit,
     start_of_term,
 )
+
+SECOND_US = 1_000_000
+STEP_US = 5 * SECOND_US
 
 
 def test_a_step_of_the_wall_clock_does_not_show() -> None:
@@ -74,9 +77,50 @@ def test_a_signal_stays_below_what_is_in_flight() -> None:
     assert busy.acknowledged(20).signal(None) == 20
 
 
-def test_idle_steps_double_up_to_the_most() -> None:
-    steps = IdleSteps(step_us=5, most_us=12)
-    assert [steps.doubled().step_us, steps.doubled().doubled().step_us] == [10, 12]
+def leading_by(lead_us: int) -> TickClock:
+    return TickClock.of_term(lead_us, monotonic_us=0, wall_us=0)
+
+
+@given(lives=st.lists(st.integers(0, 40 * SECOND_US), max_size=30))
+def test_the_leads_of_crashes_do_not_add_up(lives: list[int]) -> None:
+    limit = now = 0
+    for life_us in lives:
+        first = start_of_term(limit=limit, last_tick=-1, clock_us=now)
+        clock = TickClock.of_term(first, monotonic_us=now, wall_us=now)
+        now += life_us
+        tick, reach_us = clock.read(now), clock.reach_us(now, STEP_US)
+        limit = next_limit(limit=limit, last_tick=tick - 1, clock_us=tick, step_us=reach_us)
+        assert limit == now + STEP_US
+
+
+def test_a_lead_of_one_step_is_gone_after_25_seconds() -> None:
+    clock, leads = leading_by(STEP_US), []
+    for now in range(0, 31 * SECOND_US, SECOND_US):
+        assert clock.slewed(now, now).read(now) == clock.read(now)
+        clock = clock.slewed(now, now)
+        leads.append((clock.read(now) - now) / SECOND_US)
+    assert leads[::5] == [5, 4, 3, 2, 1, 0, 0]
+
+
+def test_a_lead_of_more_than_a_step_leaves_a_short_reach() -> None:
+    reaches = [leading_by(s * SECOND_US).reach_us(0, STEP_US) for s in (0, 4, 5, 6, 10, 60)]
+    assert [reach_us / SECOND_US for reach_us in reaches] == [5, 1, 0, 0.2, 1, 1]
+
+
+def test_a_lead_that_no_crash_explains_is_only_slewed() -> None:
+    clock = leading_by(MOST_CRASH_LEAD_US + 1)
+    assert clock.reach_us(0, STEP_US) == STEP_US
+    assert clock.slewed(SECOND_US, SECOND_US).at_us == clock.at_us + SECOND_US - 10_000
+
+
+def test_a_lead_ends_when_a_slow_wall_clock_is_corrected() -> None:
+    clock = leading_by(40 * SECOND_US).slewed(0, wall_us=40 * SECOND_US)
+    assert clock.read(100 * SECOND_US) == 140 * SECOND_US
+
+
+def test_a_wall_clock_that_is_set_back_adds_nothing_to_the_lead() -> None:
+    clock = leading_by(STEP_US).slewed(0, wall_us=-40 * SECOND_US)
+    assert clock.read(100 * SECOND_US) == 100 * SECOND_US
 
 
 @given(last=st.integers(0, 10**7), clock=st.integers(0, 10**7))

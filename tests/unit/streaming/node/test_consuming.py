@@ -276,7 +276,7 @@ async def test_signals_of_time_come_when_idle_and_hold_what_they_say() -> None:
         before = member.leader.sequencer.fold.next_seq
         await asyncio.sleep(600)
         written = member.leader.sequencer.fold.next_seq - before
-        assert 5 <= written <= 14, "a limit each 5, 10, 20, 40, then 60 s"
+        assert 115 <= written <= 120, "a limit every 5 s"
         assert ticking.progress[-1].tick > ack.tick + 590_000_000
         await ticking.close()
         before = member.leader.sequencer.fold.next_seq

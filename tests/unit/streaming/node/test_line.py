@@ -38,14 +38,14 @@ class Writer:
 class Story:
     """A line, and what it told, in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_us: int = START_US) -> None:
         self.told: list[Any] = []
         self.writer = Writer()
         self.sequencer = Sequencer(
             self.writer,  # type: ignore[arg-type]
             VirtualRuntime(),
             Fold(),
-            Ticks(last=START_US, limit=0, acked=START_US),
+            Ticks(last=start_us, limit=0, acked=start_us),
             name="p0",
             step_us=5_000_000,
             on_acked=lambda turn: self.told.append(("acked", turn.batches[0].meta.seq)),
@@ -142,6 +142,15 @@ async def test_what_does_not_fit_beside_a_batch_is_refused_before_the_fold() -> 
         story.sequencer.write_entry(Grant(producer="\ud800"))
     assert story.sequencer.fold == before
     assert story.sequencer.ended is None
+
+
+@on_virtual_time
+async def test_a_term_that_leads_by_a_whole_step_still_has_ticks_for_ephemerals() -> None:
+    sequencer = Story(VirtualRuntime().now_us() + 5_000_000).sequencer
+    for _ in range(3):
+        tick = sequencer.unpersisted_tick()
+        assert tick is not None
+        assert tick < sequencer.fold.limit
 
 
 @on_virtual_time

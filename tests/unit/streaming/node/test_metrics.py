@@ -46,7 +46,7 @@ async def test_everything_is_counted_and_nothing_is_left() -> None:
         await cluster.assign(member)
         await cluster.create(member)
         producing = await produce(cluster, member, "a")
-        live = await consume(cluster, member, ticks=True)
+        live = await consume(cluster, member)
         batch = await producing.send(b"x" * 100)
         await producing.ack()
         await producing.stream.send(batch)

@@ -15,6 +15,10 @@ and grants of anonymous producers are never stored, so they need rules:
   wrong times for weeks.
 - [C48] A message's age is measured by the earlier of the tick clock and the wall clock, because
   ticks that are ahead would expire messages early.
+- [C845] After a crash, a term begins at the stored limit, and so has a *lead* over the wall clock.
+  A limit reaches one step beyond the clock without that lead. So the next crash leaves a lead of at
+  most one step again, and the ticks of different logs stay comparable.
+- [C846] The tick clock runs a fifth slower until the lead is gone.
 """
 
 from __future__ import annotations
@@ -26,6 +30,9 @@ from msgspec import Struct, structs
 from woodpecker.lazy_dataclasses import dataclass
 
 SLEW_DIVISOR = 100  # at most 1 % faster or slower than real time
+LEAD_DIVISOR = 5  # a lead shrinks by a fifth of the time that passes, so 5 s take 25 s
+EXCESS_DIVISOR = 5  # under a lead of more than a step, a limit reaches at most a fifth of a step
+MOST_CRASH_LEAD_US = 120_000_000  # leaders up to version 0.5.0 store limits a minute ahead
 FAR_US = 60_000_000  # a tick clock further from the wall clock than this is reported
 LASTING_US = 10_000_000  # how long it must stay that far behind before it jumps forward
 GRACE_US = 3_600_000_000  # how long after a jump nothing is deleted because of it
@@ -41,18 +48,51 @@ class TickClock:
 
     at_us: int  # the clock's reading at ``monotonic_us``
     monotonic_us: int
+    lead_us: int = 0  # the part of ``at_us`` that remains of the lead with which the term began
+
+    @classmethod
+    def of_term(cls, first_tick: int, *, monotonic_us: int, wall_us: int) -> TickClock:
+        """Return the clock of a term that begins now [C846].
+
+        No crash explains a very large lead. Either clock may then be the wrong one, so such a lead
+        is left to slewing.
+        """
+        lead_us = first_tick - wall_us
+        is_of_crash = 0 < lead_us <= MOST_CRASH_LEAD_US
+        return cls(
+            at_us=first_tick, monotonic_us=monotonic_us, lead_us=lead_us if is_of_crash else 0
+        )
 
     def read(self, monotonic_us: int) -> int:
         """Return the clock's reading at this monotonic time."""
-        return self.at_us + max(0, monotonic_us - self.monotonic_us)
+        at_us = self.at_us + max(0, monotonic_us - self.monotonic_us)
+        return at_us - self.lead_us + self._lead_at(monotonic_us) if self.lead_us else at_us
+
+    def reach_us(self, monotonic_us: int, step_us: int) -> int:
+        """Return how far beyond the clock's reading a new limit may lie [C845]."""
+        if not self.lead_us:
+            return step_us
+        excess_us = self._lead_at(monotonic_us) - step_us
+        # Clocks that differ, or a leader of an older version, can leave a lead of more than a step.
+        # Without any reach, every signal would then cost a write.
+        return -excess_us if excess_us <= 0 else min(excess_us, step_us) // EXCESS_DIVISOR
 
     def slewed(self, monotonic_us: int, wall_us: int) -> TickClock:
         """Return the clock, moved towards ``wall_us`` by at most 1% of the time since its last slew."""
         passed = max(0, monotonic_us - self.monotonic_us)
         most = passed // SLEW_DIVISOR
-        away = wall_us - self.read(monotonic_us)
-        at_us = self.read(monotonic_us) + max(-most, min(most, away))
-        return TickClock(at_us=at_us, monotonic_us=max(monotonic_us, self.monotonic_us))
+        at_us = self.read(monotonic_us)
+        # If the wall clock was set forward meanwhile, less of the lead is left.
+        lead_us = min(self._lead_at(monotonic_us), max(0, at_us - wall_us))
+        away = wall_us + lead_us - at_us
+        return TickClock(
+            at_us=at_us + max(-most, min(most, away)),
+            monotonic_us=max(monotonic_us, self.monotonic_us),
+            lead_us=lead_us,
+        )
+
+    def _lead_at(self, monotonic_us: int) -> int:
+        return max(0, self.lead_us - max(0, monotonic_us - self.monotonic_us) // LEAD_DIVISOR)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,7 +155,11 @@ def start_of_term(*, limit: int, last_tick: int, clock_us: int) -> int:
 
 
 def next_limit(*, limit: int, last_tick: int, clock_us: int, step_us: int) -> int:
-    """Return the limit to store in a batch that ends at ``last_tick``."""
+    """Return the limit to store in a batch that ends at ``last_tick``.
+
+    Args:
+        step_us: the result of ``TickClock.reach_us``.
+    """
     return max(limit, last_tick + 1, clock_us + step_us)
 
 
@@ -179,15 +223,3 @@ class Ticks(Struct, frozen=True, kw_only=True):
             first_in_flight: the oldest tick that is not acknowledged yet, or None.
         """
         return self.last if first_in_flight is None else min(self.acked, first_in_flight - 1)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class IdleSteps:
-    """How far ahead the next Limit batch of an idle pchannel reaches, from 5 s up to 60 s."""
-
-    step_us: int
-    most_us: int
-
-    def doubled(self) -> IdleSteps:
-        """Return the steps after one more Limit batch without any writes."""
-        return replace(self, step_us=min(2 * self.step_us, self.most_us))

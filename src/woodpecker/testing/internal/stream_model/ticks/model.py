@@ -2,6 +2,7 @@
 
 The log is what is durable of batches (last tick, limit); owners follow one another through its fence. An
 observer keeps one signal or ephemeral that it was shown, by whichever owner, also one of the past.
+Each owner has a wall clock, and in each term a tick clock, which begins with a lead after a crash.
 """
 
 from __future__ import annotations
@@ -10,10 +11,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.write.ticks import Ticks, next_limit, start_of_term
+from woodpecker.streaming.core.write.ticks import (
+    LEAD_DIVISOR,
+    TickClock,
+    Ticks,
+    next_limit,
+    start_of_term,
+)
 from woodpecker.testing.internal.model.checker import Model
 
 STEP = 2  # of the limit
+PASSES = LEAD_DIVISOR  # time passes in units that work off one tick of a lead
 
 
 class Batch(NamedTuple):
@@ -35,6 +43,13 @@ class Owner(NamedTuple):
     acked: int = 0  # of ``own``
     ticks: Ticks | None = None
     waiting: tuple[tuple[int, int], ...] = ()  # ephemerals: (tick, own batches before it)
+    ticking: TickClock | None = None
+
+    @property
+    def tick_clock(self) -> int:
+        """The reading of the tick clock. No wall clock is ever set, so it is the monotonic one too."""
+        assert self.ticking is not None
+        return self.ticking.read(self.clock)
 
 
 class State(NamedTuple):
@@ -54,6 +69,7 @@ class Rules:
     """What a mutant may replace."""
 
     start: Callable[..., int] = start_of_term
+    reach: Callable[[TickClock, int, int], int] = TickClock.reach_us
     unpersisted: Callable[[Ticks, int], int | None] = Ticks.unpersisted
     signal: Callable[[Ticks, int | None], int] = Ticks.signal
     ephemeral_waits: bool = True
@@ -104,6 +120,10 @@ class TicksModel(Model[State]):
             tick, delivered = state.seen
             if any(batch.tick <= tick for batch in state.log[delivered:]):
                 return f"S4: after the signal {tick} something at or below it is delivered"
+        clocks = {owner.clock for owner in state.owners}
+        # Each batch needs a tick of its own, even if no time passes.
+        if len(clocks) == 1 and state.log and state.log[-1].limit > min(clocks) + STEP + len(ticks):
+            return "C845: the clocks agree, but the limit is more than a step ahead of them"
         return None
 
     # ------------------------------------------------------------------------------------ moves
@@ -115,13 +135,14 @@ class TicksModel(Model[State]):
             if owner.is_open:
                 yield from self._life(state, number, owner)
         if state.times:
-            owners = tuple(owner._replace(clock=owner.clock + 3) for owner in state.owners)
+            owners = tuple(owner._replace(clock=owner.clock + PASSES) for owner in state.owners)
             yield ("time passes",), state._replace(owners=owners, times=state.times - 1)
 
     def _open(self, state: State, number: int, owner: Owner) -> State:
         last = state.log[-1] if state.log else Batch(-1, 0)
         tick = self.rules.start(limit=last.limit, last_tick=last.tick, clock_us=owner.clock)
-        limit = self._limit(last.limit, tick, owner.clock)
+        ticking = TickClock.of_term(tick, monotonic_us=owner.clock, wall_us=owner.clock)
+        limit = self._limit(last.limit, tick, owner._replace(ticking=ticking))
         fresh = Owner(
             clock=owner.clock,
             is_open=True,
@@ -129,12 +150,15 @@ class TicksModel(Model[State]):
             base=len(state.log),
             own=(Batch(tick, limit, state.token + 1),),
             ticks=Ticks(last=tick, limit=limit, acked=last.tick),
+            ticking=ticking,
         )
         opened = state._replace(token=state.token + 1, terms=state.terms - 1)
         return _put(opened, number, fresh)
 
-    def _limit(self, limit: int, tick: int, clock: int) -> int:
-        return next_limit(limit=limit, last_tick=tick, clock_us=clock, step_us=STEP)
+    def _limit(self, limit: int, tick: int, owner: Owner) -> int:
+        assert owner.ticking is not None
+        reach = self.rules.reach(owner.ticking, owner.clock, STEP)
+        return next_limit(limit=limit, last_tick=tick, clock_us=owner.tick_clock, step_us=reach)
 
     def _life(self, state: State, number: int, owner: Owner) -> Iterator[tuple[Any, State]]:
         ticks = owner.ticks
@@ -175,8 +199,8 @@ class TicksModel(Model[State]):
     ) -> State:
         ticks = owner.ticks
         assert ticks is not None
-        tick = ticks.first(owner.clock)
-        limit = tick + 1 if is_close else self._limit(ticks.limit, tick, owner.clock)
+        tick = ticks.first(owner.tick_clock)
+        limit = tick + 1 if is_close else self._limit(ticks.limit, tick, owner)
         after = owner._replace(
             own=(*owner.own, Batch(tick, limit, owner.token)),
             ticks=ticks.sequenced(tick, limit, is_close=is_close),
@@ -189,7 +213,7 @@ class TicksModel(Model[State]):
         """Signals, and ephemerals that wait for what is in flight."""
         window = [batch.tick for batch in owner.own[owner.acked :]]
         window += [tick for tick, _ in owner.waiting]
-        tick = self.rules.unpersisted(ticks, owner.clock)
+        tick = self.rules.unpersisted(ticks, owner.tick_clock)
         if tick is not None and len(owner.waiting) < self.setup.ephemerals:
             place = (tick, len(owner.own))
             queued = owner._replace(ticks=ticks.took(tick), waiting=(*owner.waiting, place))
@@ -205,7 +229,7 @@ class TicksModel(Model[State]):
         ticks = owner.ticks
         assert ticks is not None
         told = self.rules.signal(ticks, min(window) if window else None)
-        fresh = None if window else self.rules.unpersisted(ticks, owner.clock)
+        fresh = None if window else self.rules.unpersisted(ticks, owner.tick_clock)
         after = owner
         if fresh is not None:
             told, after = fresh, owner._replace(ticks=ticks.took(fresh))
