@@ -7,6 +7,7 @@ which changes of the manifest are allowed.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -17,6 +18,7 @@ from woodpecker.client.kept import on_kept
 from woodpecker.client.takeover import TakenOver
 from woodpecker.client.written_index import WrittenIndex
 from woodpecker.codec.block import PackedBlock, pack, pack_one
+from woodpecker.core import journal_proofs
 from woodpecker.core.batcher import Draft
 from woodpecker.core.commands import CloseSegment, OpenSegment
 from woodpecker.core.costs import budget
@@ -34,7 +36,7 @@ from woodpecker.observability.names import Counter, Span
 from woodpecker.runtime.prefetch import closing
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen
-from woodpecker.segments.base import Recovered, SegmentRef, SegmentWriter
+from woodpecker.segments.base import ProvesUnfenced, Recovered, SegmentRef, SegmentWriter
 
 DEFAULT_CUT_BYTES = 4 << 20  # used until a segment is open and provides its own
 
@@ -47,6 +49,7 @@ class _Open:
     writer: SegmentWriter
     prev_digest: bytes
     opened_ms: float
+    shown_ms: float  # when the last request began that showed it as open and as ours [C821]
     blocks: int = 0
     bytes: int = 0
     next_seq: int = 0
@@ -94,6 +97,7 @@ class SegmentChain:
         self._confirmed_ms = 0.0  # when the last request began that showed the segment as open
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll
         self._ownership = OwnershipCheck(env.runtime, self._owns)
+        self._journals = OwnershipCheck(env.runtime, self._is_unfenced)
         # called when the open segment asks for a roll
         self.on_roll: Callable[[], None] | None = None
 
@@ -445,6 +449,7 @@ class SegmentChain:
                 at, self._open, self.current = self._open, None, None
                 await at.writer.abandon()
             await self._ownership.close()
+            await self._journals.close()
 
     async def _finish(self, at: _Open) -> End | None:
         """Stop all appends to the segment and return its end, or None if it has no blocks."""
@@ -499,6 +504,7 @@ class SegmentChain:
             writer=writer,
             prev_digest=bytes.fromhex(segment.prev_digest),
             opened_ms=self._env.runtime.monotonic_ms(),
+            shown_ms=asked_ms,
             next_seq=segment.base_seq,
             index=WrittenIndex() if self._may_be_sealed_unread(segment) else None,
         )
@@ -554,11 +560,35 @@ class SegmentChain:
         return await self._ownership.ask()
 
     async def _owns(self) -> bool:
-        owner = self.owner
+        at, owner, asked_ms = self._open, self.owner, self._env.runtime.monotonic_ms()
         try:
-            return (await self._read()).owned_by(owner.log_id, owner.epoch, owner.token)
+            manifest = await self._read()
         except Fenced:
+            manifest = None
+        is_mine = manifest is not None and manifest.owned_by(owner.log_id, owner.epoch, owner.token)
+        if at is not None:
+            is_shown = manifest is not None and is_mine and _is_open(manifest, at.segment)
+            at.shown_ms = asked_ms if is_shown else -math.inf
+        return is_mine
+
+    async def has_no_successor(self) -> bool:
+        """Whether the journals prove that no later writer had acknowledged anything at the call.
+
+        False proves nothing, and ``still_owner`` must then decide. Concurrent callers share the
+        questions [C820].
+        """
+        return self.kind is Kind.QUORUM and await self._journals.ask()
+
+    async def _is_unfenced(self) -> bool:
+        at = self._open
+        if at is None or not isinstance(at.writer, ProvesUnfenced):
             return False
+        shown_ago_ms = self._env.runtime.monotonic_ms() - at.shown_ms
+        if not journal_proofs.has_lease(shown_ago_ms):
+            return False
+        if shown_ago_ms >= journal_proofs.RENEW_MS:
+            self._ownership.begin()
+        return await at.writer.is_unfenced()
 
     async def find(self, segment_id: int, seq: int) -> Segment | None:
         """Look up a segment in the current manifest, given its id and its first seq.
@@ -599,6 +629,12 @@ class OwnershipCheck:
         self._read: asyncio.Task[bool] | None = None
         self._is_closed = False
 
+    def begin(self) -> None:
+        """Start a read without waiting for it, unless one is under way."""
+        if not self._is_closed and (self._read is None or self._read.done()):
+            self._read = self._runtime.spawn(self._owns(), "still_owner")
+            self._read.add_done_callback(mark_error_seen)
+
     async def ask(self) -> bool:
         """Return the result of a read that starts after this call, even after ``close``."""
         under_way = self._read
@@ -606,8 +642,7 @@ class OwnershipCheck:
             await asyncio.gather(asyncio.shield(under_way), return_exceptions=True)
         if not self._is_closed:
             if self._read is under_way:
-                self._read = self._runtime.spawn(self._owns(), "still_owner")
-                self._read.add_done_callback(mark_error_seen)
+                self.begin()
             assert self._read is not None
             try:
                 return await asyncio.shield(self._read)

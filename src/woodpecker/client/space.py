@@ -12,6 +12,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.space import SHORT_LIVED, Layout, layout_of
 from woodpecker.errors import Fenced, NotFound
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.prefetch import closing
 
 
@@ -28,6 +29,26 @@ class LogSpace:
     def ends_at_loss(self) -> bool:
         """For a writer that has written nothing yet, whether its first seqs were used and lost."""
         return self._committer.chain.ends_at_loss
+
+    @property
+    def has_graves(self) -> bool:
+        """Whether a log of this name was deleted lately."""
+        return bool(self._committer.chain.seen.graves)
+
+    async def may_have_used_journals(self) -> bool:
+        """Whether a segment that the manifest no longer shows may have had mode ``quorum``.
+
+        Raises: Unavailable.
+        """
+        journals = NodeRecords(self._env.catalog.store, self._env.runtime)
+        return self.kind is Kind.QUORUM or bool(await journals.all())
+
+    async def has_no_successor(self) -> bool:
+        """Whether the journals prove that no later writer has acknowledged anything [C820].
+
+        False proves nothing. Raises: nothing.
+        """
+        return await self._committer.chain.has_no_successor()
 
     @property
     def storage(self) -> str:

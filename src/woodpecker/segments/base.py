@@ -124,6 +124,17 @@ class SegmentWriter(Protocol):
         """Release resources without closing the segment. Waits for writes in progress."""
 
 
+@runtime_checkable
+class ProvesUnfenced(Protocol):
+    """A ``SegmentWriter`` that can check for a fence faster than the manifest can be read."""
+
+    async def is_unfenced(self) -> bool:
+        """Return True only if neither a recovery nor this writer had ended the segment at the call.
+
+        False proves nothing. Raises: nothing.
+        """
+
+
 class BlockSource(Protocol):
     """Reads one segment in the state that a manifest showed: OPEN, CLOSED at E, or SEALED."""
 

@@ -5,6 +5,8 @@ The questions are those of a listing, which nodes of older versions answer too.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -13,14 +15,17 @@ from msgspec.structs import replace
 
 from woodpecker.codec.messages import Advance, Append, ListSegments, Status
 from woodpecker.core import silent_writers as rules
+from woodpecker.core.journal_proofs import proves
 from woodpecker.core.replica import Target
 from woodpecker.core.silent_writers import Report
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.rpc.base import Answer, Link
 from woodpecker.runtime.waves import together
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import Peer
 
 REPORT_MS = 2_000
+PROOF_MS = 250  # after this time, reading the manifest is the faster proof
 PASS_ON_BYTES = 256 << 10  # per request, as a node does this for many segments at once
 
 
@@ -40,15 +45,42 @@ class _Row(msgspec.Struct, frozen=True):
 
 async def report_of(peer: Peer, target: Target) -> Report | None:
     """Ask one replica about its copy. Return None if it gives no valid answer in time."""
-    request = ListSegments(target.log_id, target.segment_id, 1, one_log=True)
     try:
-        # The incarnation must be that of the very connection on which the answer arrives.
         link = await peer.reach()
-        reply = (await link.send(request, timeout_ms=REPORT_MS)).message
-        if not isinstance(reply, Status):
-            return None
+        return _report(link, target, await link.send(_question(target), timeout_ms=REPORT_MS))
+    except WoodpeckerError:
+        return None
+
+
+async def are_unfenced(acks: int, links: Sequence[tuple[Link, Target]]) -> bool:
+    """Ask these replicas, and return as soon as their answers are a proof, or cannot be [C820]."""
+    answers = asyncio.Queue[Report | None]()
+
+    def told(link: Link, target: Target, outcome: Answer | WoodpeckerError) -> None:
+        answers.put_nowait(_report(link, target, outcome) if isinstance(outcome, Answer) else None)
+
+    for link, target in links:
+        link.call(_question(target), timeout_ms=PROOF_MS, told=partial(told, link, target))
+    reports: list[Report] = []
+    for _ in links:
+        if (report := await answers.get()) is not None:
+            reports.append(report)
+        if proves(acks, reports):
+            return True
+    return False
+
+
+def _question(target: Target) -> ListSegments:
+    return ListSegments(target.log_id, target.segment_id, 1, one_log=True)
+
+
+def _report(link: Link, target: Target, answer: Answer) -> Report | None:
+    """Interpret an answer. ``link`` is the one that it came on, which names the incarnation."""
+    if not isinstance(reply := answer.message, Status):
+        return None
+    try:
         rows = msgspec.json.decode(reply.text, type=list[_Row])
-    except (WoodpeckerError, msgspec.DecodeError):
+    except msgspec.DecodeError:
         return None
     is_same_disk = link.welcome.incarnation == target.incarnation
     if not rows or (rows[0].log_id, rows[0].segment_id) != (target.log_id, target.segment_id):

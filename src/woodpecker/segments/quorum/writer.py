@@ -28,6 +28,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.segments.quorum.links import Peer
 from woodpecker.segments.quorum.pipe import ReplicaPipe
+from woodpecker.segments.quorum.reports import are_unfenced
 from woodpecker.segments.quorum.watch import Watch
 
 # Half this size costs a tenth of the throughput, and twice this size gains nothing.
@@ -207,6 +208,17 @@ class QuorumSegmentWriter:
         """See ``SegmentWriter``."""
         for block in self._blocks.values():
             block.since_ms = self._watch.runtime.monotonic_ms()
+
+    async def is_unfenced(self) -> bool:
+        """See ``ProvesUnfenced``."""
+        links = [
+            (p.peer.link, p.target) for p in self._pipes if p.is_up and p.peer.link is not None
+        ]
+        acks = self.ensemble.acks
+        # ``finish`` and ``abandon`` end the writer before a closing CAS can be sent.
+        if self._ended is not None or len(links) < acks or self.pipeline.lac == NO_BLOCK:
+            return False
+        return await are_unfenced(acks, links) and self._ended is None
 
     async def finish(self, end: End) -> None:
         """End the segment at E. No fence is needed, because no other writer has this epoch."""

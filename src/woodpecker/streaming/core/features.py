@@ -17,7 +17,8 @@
        grants and ACLs for groups of users, and the users of named issuers
 8      logs are split automatically, and those of a cluster that has shrunk share its PUTs
 9      slices of the archive are joined up to a gigabyte; partial archives
-10     barriers; broadcasts have properties, name their origin, share their appends and may expire
+10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
+       journals prove read points
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -76,6 +77,8 @@ STAMPS = 9
 SESSION_SWEEPS = 9
 # An older coordinator would drop the options of a broadcast, and not keep barriers in order [C827].
 BARRIERS = 10
+# An older successor would not wait for the lease of a leader that is not fenced [C822].
+JOURNAL_PROOFS = 10
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -43,6 +43,7 @@ from woodpecker.streaming.core.write.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.archive.slowing import NAMED_TOPICS
+from woodpecker.streaming.node.journal_proofs import wait_for_old_lease
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.read.lineage import open_lineage
 from woodpecker.streaming.node.splitting import Splitting, delete_cancelled_children, settled_layout
@@ -136,6 +137,7 @@ class PchannelOwner:
         self._has_record = True  # assumed until the pchannel's record has been read
         self._checkpoint: Fold | None = None  # loaded before the previous leader is fenced
         self._log: Log | None = None
+        self._log_id = ""  # as the record of the pchannel names it
         self._writer: LogWriter | None = None
         self._upkeep: Upkeep | None = None
         self._splitting: Splitting | None = None
@@ -384,7 +386,7 @@ class PchannelOwner:
         )
         if record is None or not is_mine:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
-        self.log_name, self.pin = record.log, record.mode
+        self.log_name, self.pin, self._log_id = record.log, record.mode, record.log_id
         context.stamps.assignment = record
         if self._level > LEVEL:
             raise CannotOpen(
@@ -425,6 +427,8 @@ class PchannelOwner:
         self._checkpoint = None
         self._progress = Progress()
         try:
+            is_other_log = self._log.log_id != self._log_id
+            await wait_for_old_lease(self._context, self._writer, is_other_log=is_other_log)
             earliest, history, layout = await asyncio.gather(
                 self._log.earliest(),
                 load_history(self._log),

@@ -41,6 +41,7 @@ from woodpecker.streaming.core.write.orders import (
     judge_trim,
 )
 from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import size_of
 from woodpecker.streaming.node.read.moving_starts import trim
@@ -63,7 +64,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     channel = await channel_of(leader, request.vcid)
     position = leader.position
     stable = await stable_position(leader, request.vcid)
-    await leader.prove()
+    await prove_read_point(leader)
     read_bytes, own_bytes = leader.runs.used_bytes.get(request.vcid, (0, 0))
     # Slices hold nothing but the channel's own messages.
     sliced = leader.slices.read_bytes[request.vcid]

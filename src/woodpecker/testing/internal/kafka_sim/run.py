@@ -28,6 +28,7 @@ from woodpecker.testing.internal.kafka_sim.writers import (
     TransactionalWriter,
 )
 from woodpecker.testing.internal.stream_sim.course import REST_S, Course, run_course
+from woodpecker.testing.internal.stream_sim.deposing import ask_all_leaders
 from woodpecker.testing.internal.stream_sim.operators import OperatorUser
 from woodpecker.testing.internal.stream_sim.town import Town
 from woodpecker.testing.sim.fleet import Fleet
@@ -108,9 +109,10 @@ class KafkaCourse(Course):
                 await asyncio.sleep(rng.expovariate(1 / (2 * self._kafka_plan.strike_s)))
                 nemesis.strike(rng.choice(JOURNAL_STRIKES))
 
-        striking = asyncio.ensure_future(strike())
+        tasks = [asyncio.ensure_future(strike()), asyncio.ensure_future(ask_all_leaders(self.town))]
         await self.suffer()
-        striking.cancel()
+        for task in tasks:
+            task.cancel()
         nemesis.stop()
 
     async def judge(self, machine: Machine) -> None:

@@ -26,6 +26,7 @@ from woodpecker.testing.internal.model.manifest.cases import MANIFEST
 from woodpecker.testing.internal.model.object.cases import OBJECT
 from woodpecker.testing.internal.model.other_metadata import OTHER_METADATA
 from woodpecker.testing.internal.model.quorum.cases import QUORUM
+from woodpecker.testing.internal.model.read_points import READ_POINTS
 from woodpecker.testing.internal.model.segment_life.cases import SEGMENTS
 from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
 from woodpecker.testing.internal.model.spares import SPARES
@@ -37,6 +38,7 @@ WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
 OF_LOGS = (
     QUORUM,
+    READ_POINTS,
     OBJECT,
     GAPS,
     STALENESS,

@@ -6,6 +6,8 @@ import asyncio
 import random
 from contextlib import suppress
 
+from woodpecker.client.space import LogSpace
+from woodpecker.core.ids import Kind
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
@@ -59,12 +61,33 @@ async def ask_the_deposed(town: Town) -> None:
             for vcid, channel in leader.sequencer.fold.vchannels.items():
                 book, key = town.books.get(channel.name), (machine.name, leader.name, leader.term)
                 if book is not None and leader.position < book.top and key not in asked:
+                    town.coverage["replaced leader asked"] += 1
                     request = GetReadPoint(pchannel=leader.name, vcid=vcid)
                     asked[key] = asyncio.create_task(_ask(town, machine.name, request, book.top))
 
 
+async def ask_all_leaders(town: Town) -> None:
+    """S10: keep asking every leader for a read point, which its journals may prove [C820]."""
+    tops: dict[str, Position] = {}
+    asked: dict[tuple[str, str], asyncio.Task[None]] = {}
+    while True:
+        await asyncio.sleep(0.5)
+        leaders = [
+            (at, one) for at, one in town.leaders() if LogSpace(one.writer).kind is Kind.QUORUM
+        ]
+        for _, leader in town.leaders():
+            tops[leader.name] = max(leader.position, tops.get(leader.name, leader.position))
+        for machine, leader in leaders:
+            key, vcid = (machine.name, leader.name), min(leader.sequencer.fold.vchannels, default=0)
+            # A stopped leader finds several requests waiting, of which the last needs the most.
+            is_behind = leader.position < tops[leader.name]
+            if vcid and (key not in asked or asked[key].done() or is_behind):
+                request = GetReadPoint(pchannel=leader.name, vcid=vcid)
+                needed = tops[leader.name]
+                asked[key] = asyncio.create_task(_ask(town, machine.name, request, needed))
+
+
 async def _ask(town: Town, address: str, request: GetReadPoint, needed: Position) -> None:
-    town.coverage["replaced leader asked"] += 1
     with suppress(Refused, Unavailable, OutcomeUnknown):
         endpoint = SlotDialer(town, "world").endpoint(address)
         point = (await endpoint.call(request, timeout_ms=PATIENCE_MS)).position
