@@ -294,7 +294,7 @@ def test_a_backup_whose_hold_is_ignored_fails_clearly(tmp_path, monkeypatch):
         return True
 
     monkeypatch.setattr(dead_objects, "delete_unless_held", delete_despite_holds)
-    with pytest.raises(wp.Corrupt, match=r"is incomplete: .* lacks \d+ objects of its archive"):
+    with pytest.raises(wp.Corrupt, match=r"is incomplete: .* lacks \d+ objects? of its archive"):
         back_up_slowly(tmp_path / "backup")
 
 

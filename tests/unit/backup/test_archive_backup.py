@@ -66,7 +66,7 @@ async def test_a_backup_that_lacks_a_slice_fails(tmp_path, monkeypatch):
         # Older programs make no such check, so the restore makes it too.
         monkeypatch.setattr("woodpecker.app.backup.copying.own_objects", lambda *_: [])
         await back_up(cluster, tmp_path / "unchecked")
-    with pytest.raises(wp.Corrupt, match="lacks 1 objects of its archive"):
+    with pytest.raises(wp.Corrupt, match="lacks 1 object of its archive"):
         async with restored(tmp_path / "unchecked"):
             pass
 
