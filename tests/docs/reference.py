@@ -57,6 +57,7 @@ CHAPTERS = {
     "Consumers and subscriptions": (
         "streaming.Consumption", "streaming.BatchConsumption", "streaming.Subscription",
     ),
+    "Replicas of channels": ("streaming.ChannelReplica",),
     "Shared subscriptions": (
         "streaming.SharedSubscription", "streaming.SharedMessage", "streaming.QueueState",
         "streaming.Redrive",
@@ -90,7 +91,7 @@ BLOCKING = {
     f"blocking.streaming.{name}": f"streaming.{name}"
     for name in (
         "Standalone", "StreamingClient", "Channel", "Producer", "Transaction", "Subscription",
-        "SharedSubscription",
+        "SharedSubscription", "ChannelReplica",
     )
 }  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""Standbys and replicas, in every order of events; each mutant is caught."""
+"""Standbys and the savers of snapshots, in every order of events; each mutant is caught."""
 
 from __future__ import annotations
 
@@ -7,10 +7,8 @@ from tests.models.large import check_large
 
 from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
 from woodpecker.testing.internal.model.standby import STANDBY
-from woodpecker.testing.internal.stream_model.replicas.cases import REPLICAS
 
-WORLDS = STANDBY.worlds + SNAPSHOTS.worlds + REPLICAS.worlds
-MUTANTS = STANDBY.mutants + SNAPSHOTS.mutants + REPLICAS.mutants
+WORLDS = STANDBY.worlds + SNAPSHOTS.worlds
 
 
 @pytest.mark.parametrize("world", [w for w in WORLDS if not w.is_large], ids=lambda w: w.name)
@@ -26,7 +24,7 @@ def test_the_rules_hold_in_large_worlds(world):
     check_large(world)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda one: one.name)
+@pytest.mark.parametrize("mutant", STANDBY.mutants + SNAPSHOTS.mutants, ids=lambda one: one.name)
 def test_a_rule_left_out_is_caught(mutant):
     result = mutant.explore()
     assert result.fault is not None, f"not caught: {result.told()}"

@@ -16,7 +16,7 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
@@ -35,8 +35,11 @@ from typing import (
 from woodpecker import blocking
 from woodpecker.app import streaming
 from woodpecker.blocking.arrow import mirror_stream
+from woodpecker.blocking.channel_replica import ChannelReplica, log_and_runner
 from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
+from woodpecker.blocking.replica import FunctionsInThread
 from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
+from woodpecker.client.replica_base import UseFile
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.runtime.portal import Portal
 from woodpecker.streaming import standalone as standalone_module
@@ -55,12 +58,14 @@ from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_D
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.read.places import StartInput, StartsInput, StopInput
+from woodpecker.streaming.client.replicas.replica import ApplyList, ReplicaOptions
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [
     "Channel",
+    "ChannelReplica",
     "Consumption",
     "Producer",
     "SharedSubscription",
@@ -507,6 +512,35 @@ class Channel(Shown):
     def partition_of(self, key: Text) -> int:
         """Return the number of the partition to which the channel's producers send a key."""
         return self._inner.partition_of(key)
+
+    def replica(
+        self,
+        apply: ApplyList,
+        *,
+        save: UseFile | None = None,
+        load: UseFile | None = None,
+        snapshots: blocking.Log | None = None,
+        snapshot_every: int | None = None,
+        keep_snapshots: int = 2,
+        name: str = "state",
+        trim: bool = False,
+        skip_barriers: Collection[int] = (),
+    ) -> ChannelReplica:
+        """Rebuild your state, and keep it up to date. See ``woodpecker.streaming.Channel.replica``."""
+        log, run = log_and_runner(snapshots)
+        options = ReplicaOptions(
+            snapshots=log,
+            snapshot_every=snapshot_every,
+            keep_snapshots=keep_snapshots,
+            name=name,
+            trim=trim,
+            skip_barriers=skip_barriers,
+            run=run,
+        )
+        inner = channel_module.replica_of(
+            self._inner, FunctionsInThread(apply, save, load), options
+        )
+        return ChannelReplica(self._portal.call(inner.open()), self._portal)
 
     def producer(self, name: str | None = None) -> Producer:
         """Return a producer to use in ``with``. See ``woodpecker.streaming.Channel.producer``."""

@@ -153,7 +153,7 @@ class SnapshotLog:
     async def register(self, owner: Owner) -> None:
         """Create an empty list if there is none, so that verify and backups know of the replica."""
         stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
-        if stored.cursor is None:
+        if [one.owner for one in listings_in([stored])] != [owner]:
             await self.swap(owner, (), ())
 
     async def is_held(self) -> bool:
@@ -174,7 +174,7 @@ class SnapshotLog:
             return ()
         name = _cursor_of(owner)
         found = records.decode_listing(cursor.data, where=f"log {self.name!r}, cursor {name!r}")
-        if found.owner != owner:
+        if found.kept and found.owner != owner:
             raise InvalidRequest(
                 f"log {self.name!r}: the snapshots of {owner} are those of another channel with that "
                 "name, which was deleted or is in another store: give the replica another name, or "

@@ -14,6 +14,7 @@ from dataclasses import replace
 from operator import gt
 
 from woodpecker.client.chain import ChainScan
+from woodpecker.client.channel_snapshots import SnapshotLog
 from woodpecker.client.checkpoints import last_closed, register_before
 from woodpecker.client.environment import Environment
 from woodpecker.client.indexing import check_index, describe_index, encode_index, store_index
@@ -101,6 +102,8 @@ async def verify_log(
             if start or end is not None:
                 return report
             intact, damaged = await verify_snapshots(env, name, log_id)
+            of_channels = await SnapshotLog(env, name, log_id).verify()
+            intact, damaged = (*intact, *of_channels[0]), (*damaged, *of_channels[1])
             for one in damaged:
                 env.observer.event(Event.CORRUPT, log=name, where=str(one))
             return replace(report, snapshots=intact, damaged_snapshots=damaged)

@@ -54,6 +54,18 @@ class Portal:
             future.cancel()  # no effect if it is the call's own failure
             raise
 
+    async def wait(self, work: Coroutine[Any, Any, T]) -> T:
+        """Do the same as ``call`` for a task of another event loop."""
+        if not self._close.alive:
+            work.close()
+            raise self._refusal()
+        try:
+            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+        except asyncio.CancelledError:
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                raise
+            raise Closed("this client was closed while a call was waiting") from None
+
     def close_handle(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Close a handle through ``call``. A forked child leaves that to its parent."""
         if not self._is_inherited:

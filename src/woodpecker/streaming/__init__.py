@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.queues.state import QueueState
     from woodpecker.streaming.client.queues.worker import SharedMessage
     from woodpecker.streaming.client.read.deliveries import BatchConsumption, Consumption
+    from woodpecker.streaming.client.replicas.replica import ChannelReplica
     from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionState
     from woodpecker.streaming.client.subscriptions.subscription import Subscription
     from woodpecker.streaming.client.trimming import ChannelTrim
@@ -34,6 +35,7 @@ __all__ = [
     "BatchConsumption",
     "BroadcastOrigin",
     "Channel",
+    "ChannelReplica",
     "ChannelTrim",
     "Compaction",
     "Consumption",
@@ -61,6 +63,7 @@ _HOMES = {
     "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
     "BroadcastOrigin": "woodpecker.streaming.core.broadcast_origin",
     "Channel": "woodpecker.streaming.client.channel",
+    "ChannelReplica": "woodpecker.streaming.client.replicas.replica",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
     "Compaction": "woodpecker.streaming.client.policy",
     "Consumption": "woodpecker.streaming.client.read.deliveries",

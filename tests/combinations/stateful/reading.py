@@ -116,6 +116,24 @@ async def check_catching_up(trial, handle):
             require_rows(rows, trial.reference.readable(), "a reader that has caught up")
         finally:
             await cancel_and_wait(following)
+    # ``known_faults.py`` also runs releases that have no replica.
+    if not is_held_up and hasattr(handle, "replica"):
+        await check_replica(trial, handle)
+
+
+async def check_replica(trial, handle):
+    """Without a snapshot, a replica gets every message or refuses to start."""
+    rows, partitions = [], trial.reference.partitions
+    try:
+        await (await handle.replica(lambda batch: rows.extend(map(Row.of, batch)))).close()
+    except wp.OutOfRange as error:
+        require(any(one.start for one in partitions), "a replica reports a gap too many", error)
+    else:
+        require_rows(rows, trial.reference.readable(), "a replica")
+        removed = [one for part in partitions for one in part.entries[: part.start]]
+        missed = [one for one in removed if one.state == COMMITTED]
+        missed = [one for one in missed if not one.may_have_gone_by_compaction]
+        require(not missed, "a replica skips removed messages", missed)
 
 
 @reader

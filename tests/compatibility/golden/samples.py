@@ -6,7 +6,7 @@ Values never change once their file is checked in: a new case gets a new name.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 
 from tests.compatibility.golden import (
     archive_samples,
@@ -45,6 +45,7 @@ from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
 from woodpecker.codec.sealed import IndexBuilder, encode_tail
 from woodpecker.core.batcher import BatchMark, Draft
+from woodpecker.core.channel_snapshots import Head, Listing, Owner, Place
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import (
     Anchor,
@@ -518,6 +519,14 @@ NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 HEARTBEATS = Heartbeats(epoch=3, sent=17, asked=48, nonce=TOKEN)
+OWNER = Owner(replica="state", channel="rows", created_tick=1_700_000_000_000_000)
+SNAPSHOT_HEAD = Head(
+    owner=OWNER,
+    snapshot=Snapshot(seq=2, token=TOKEN, parts=9, digest=DIGEST),
+    places=(Place(90, 1, 1_700_000_000_000_900, 80, 3, 7, OWNER.created_tick, (40, 2)), Place(0)),
+    messages=61,
+)
+LISTING = Listing(owner=OWNER, kept=(SNAPSHOT_HEAD.snapshot,))
 SNAPSHOTS = (
     Snapshot(seq=200, token=TOKEN, parts=9, digest=DIGEST),
     Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
@@ -688,6 +697,15 @@ JSON = [
     ),
     Golden(
         file="snapshots.v1.json", make=lambda: records.encode_snapshots(SNAPSHOTS), value=SNAPSHOTS
+    ),
+    # These two are new in 0.6.0, and commit 8e9ce4ba wrote them.
+    Golden(
+        file="channelsnapshots.v1.json", make=lambda: records.encode_listing(LISTING), value=LISTING
+    ),
+    Golden(
+        file="snapshothead.v1.json",
+        make=lambda: records.encode_snapshot_head(SNAPSHOT_HEAD),
+        value=asdict(SNAPSHOT_HEAD),
     ),
     # These three are new in 0.5.0, and commit 46d6cb33 wrote them.
     Golden(

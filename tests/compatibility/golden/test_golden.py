@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -63,6 +64,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "disk.v1.json": records.decode_disk,
     "heartbeats.v1.json": records.decode_heartbeats,
     "snapshots.v1.json": records.decode_snapshots,
+    "channelsnapshots.v1.json": records.decode_listing,
+    # Places are equal if their seqs and indexes are, but every field counts here.
+    "snapshothead.v1.json": lambda data: asdict(records.decode_snapshot_head(data)),
     "proof.v1.json": records.decode_tokens,
     "stream-access-groups.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-issuer-keys.v1.json": partial(stream_records.decode, type_=KeptKeys, where="golden"),

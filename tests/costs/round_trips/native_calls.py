@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import AsyncExitStack
 
+import woodpecker as wp
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import Message, Subscription
 
@@ -52,6 +53,15 @@ class Native:
         while len(taken) < self.size:
             taken += await queue.take(self.size)
         return queue, taken
+
+    async def replicas(self):
+        """Return a replica for each call. Their snapshots go to a store that is not counted."""
+        store = await self.enter(wp.connect("memory://", runtime=self.client.environment.runtime))
+        uses = {"save": lambda file: file.write(b"state"), "load": lambda _: None, "trim": True}
+        uses |= {"snapshots": await store.create_log("saved"), "keep_snapshots": 1}
+        return await self.each(
+            lambda n: self.enter(self.channel.replica(len, name=f"r{n}", **uses))
+        )
 
     async def unused(self, stem, **more):
         """Create a subscription for each call, which nobody holds."""
@@ -227,6 +237,9 @@ plain("BatchConsumption.catch_up", catching_up(lambda it, n: it.channel.consume_
 plain(
     "Subscription.catch_up", catching_up(lambda it, n: it.channel.subscribe(f"s{n}")), subscriptions
 )
+plain("ChannelReplica.open", lambda it, n: it.enter(it.channel.replica(len)))
+on(Native.replicas, "ChannelReplica.catch_up", lambda it, n, held: held[n].catch_up())
+on(Native.replicas, "ChannelReplica.snapshot", lambda it, n, held: held[n].snapshot())
 plain("Subscription.open", lambda it, n: it.enter(it.channel.subscribe(f"s{n}")))
 on(Native.subscription, "Subscription.ack", lambda it, n, held: held[0].ack(held[1][n]))
 on(

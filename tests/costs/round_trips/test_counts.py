@@ -28,6 +28,7 @@ ONE_MEMBER = "each changes the members, against which the next request of the co
 ONE_RECORD = "all users and ACLs are one record"
 ONE_LOGIN = "each step of a login needs the one before"
 OWN_PROOF = "a partition that has no marker of the producer yet needs a proof of its own [C68]"
+OTHER_HOLDS = "each trim also examines the subscriptions of the other replicas"
 COUNTS = {
     "Produce": (1, 1, 1),
     "Fetch": (0, 0, 0),
@@ -124,6 +125,9 @@ COUNTS = {
     "BatchConsumption.catch_up": (4, 4, 4),
     "Consumption.positions": (4, 4, 4),
     "BatchConsumption.positions": (4, 4, 4),
+    "ChannelReplica.open": (12, 14, 14),
+    "ChannelReplica.catch_up": (1, 2, 2),
+    "ChannelReplica.snapshot": (10, 16, OTHER_HOLDS),
     "Subscription.catch_up": (3, 6, 7),
     "Subscription.open": (5, 12, 12),
     "Subscription.ack": (0, 0, 0),
@@ -143,6 +147,7 @@ COUNTS = {
 WITHOUT_ROW = {
     "StreamingClient.open", "StreamingClient.close", "Consumption.aclose", "BatchConsumption.aclose",
     "Producer.sleep_ms", "SharedSubscription.run", "Channel.to_iceberg",
+    "ChannelReplica.wait_for", "ChannelReplica.close",
 }  # fmt: skip
 CONCURRENT_CALLS = 8
 

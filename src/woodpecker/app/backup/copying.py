@@ -31,12 +31,14 @@ from woodpecker.app.backup.locating import refuse_inside_store
 from woodpecker.app.backup.planning import Plan, SplitMeanwhile, planning
 from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.backup.records import layout_of
+from woodpecker.app.replica_checks import Channels, stranded
+from woodpecker.client.channel_snapshots import listings_in
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
 from woodpecker.client.export_output import CannotWrite, FileOutput, Output
 from woodpecker.client.held_deletions import seeing_deleted
 from woodpecker.client.holds import PATIENCE_S, holding
-from woodpecker.client.log import Log
+from woodpecker.client.log import Log, snapshot_log_of
 from woodpecker.codec.records import LastBackup
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
@@ -242,9 +244,12 @@ class _Copier:
         self._plan = plan
         self._checks = ObjectChecks()
         self._needs: dict[str, _Needs | None] = {}
+        self._channels: Channels | None = None  # as at the cut, if a replica has snapshots
 
     async def fold_all(self) -> None:
         """Find out what the pchannels need. A parent may be copied before its child."""
+        if any(listings_in(start.cursors) for start in self._plan.starts.values()):
+            self._channels = Channels(self._plan.partition_counts())
         for name, plan in self._plan.copies.items():
             # The copy meets the same error, or else notices that this has failed.
             with suppress(WoodpeckerError):
@@ -275,6 +280,11 @@ class _Copier:
         problems = _problems_of(snapshot, output)
         if output.earliest > _earliest(start.manifest):
             problems.append(overtaken(name, TRIMMED))
+        if self._channels is not None:
+            listings = listings_in(snapshot.cursors)
+            problems += await stranded(
+                snapshot_log_of(log), listings, self._channels, output.digests
+            )
         self.problems += problems
         self.short_logs += [name] if problems else []
         return report
@@ -335,9 +345,12 @@ class _Copier:
         log, refs = self._log_of(plan.snapshot.manifest), plan.checkpoints
         # After a restore, ``has_archive`` is missing until the log gets a leader.
         has_slices = (await self._checkpoints_of(log)).has_archive or any(r.copied for r in refs)
-        fold = await fold_at(log, plan.end, refs, self._env.runtime) if has_slices else Fold()
+        is_needed = has_slices or self._channels is not None
+        fold = await fold_at(log, plan.end, refs, self._env.runtime) if is_needed else Fold()
         if fold is None:
             return None
+        if self._channels is not None:
+            await self._channels.add(log, fold)
         self._checks.add(self._plan.pchannels[log.name], fold)
         return _Needs(objects=own_objects(fold), borrowed=borrowed_by(fold))
 

@@ -94,6 +94,10 @@ class Plan:
         """The ids of the logs that are held."""
         return {log.log_id for log, _ in self._held.values()}
 
+    def partition_counts(self) -> dict[str, int]:
+        """Return how many partitions each channel has at the cut."""
+        return {one.name: one.partitions for one in all_of(self._values, codec.VCHANNELS)}
+
     async def choose(self, stack: AsyncExitStack) -> None:
         """Hold the logs until ``stack`` ends, and choose their ends at a cut if there can be one."""
         for tries_left in reversed(range(CUT_TRIES)):

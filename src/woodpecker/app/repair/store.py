@@ -23,7 +23,7 @@ from woodpecker.app.repair.holds import find_holds
 from woodpecker.app.repair.log_holds import Journals, JournalsMissing, clear_lifted, pause_retention
 from woodpecker.app.repair.log_plan import LogPlan, plan_log
 from woodpecker.app.repair.rebuilding import Rebuilding, fence_empty_end
-from woodpecker.app.repair.replicas import relist_snapshots
+from woodpecker.app.repair.replicas import relist_for_channels, relist_snapshots
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service import plan_service, repair_service, stop_service
 from woodpecker.client.environment import Environment
@@ -89,9 +89,10 @@ async def plan_repair(
     for log in logs:
         findings.add(await _plan_one(env, log, accept_loss=accept_loss, count=journals))
     names = {log.manifest.name for log in logs}
-    for manifest in await all_manifests(env):
-        if manifest.name not in names:
-            findings.add(await relist_snapshots(env, manifest, dry_run=True))
+    current = [one for one in await all_manifests(env) if one.name not in names]
+    for manifest in current:
+        findings.add(await relist_snapshots(env, manifest, dry_run=True))
+    findings.add(await relist_for_channels(env, current, dry_run=True))
     try:
         findings.add(await plan_service(env, names, is_blocked=bool(findings.problems)))
     except StaleMetadata:
@@ -142,6 +143,7 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
         findings.add(await repair_service(env, accept_loss=plan.accept_loss))
+        findings.add(await relist_for_channels(env, await all_manifests(env), dry_run=False))
     # LogStore nodes need the marker to start, so it is also written if something is left to do.
     if plan.adopts:
         await adopt(env)

@@ -167,7 +167,13 @@ def verify(
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
+        from woodpecker.client.log import snapshot_log_of
+
         report = await log.verify(start, end, repair=repair)
+        if not start and end is None and await snapshot_log_of(log).listings():
+            from woodpecker.app.replica_checks import verify_replicas
+
+            await verify_replicas(log)
         tail = await log.tail() if start or end else 0
         for flag, seq in (("--from", start), ("--to", end)):
             if seq is not None and seq > tail:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
@@ -19,6 +19,7 @@ from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
 from woodpecker.iceberg.core.gaps import allowed_kinds
+from woodpecker.runtime.opening import Opening
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -60,8 +61,15 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 if TYPE_CHECKING:
     from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
+    from woodpecker.client.log import Log
+    from woodpecker.client.replica_base import StateFunctions, UseFile
     from woodpecker.iceberg.catalogs import CatalogInput
     from woodpecker.schemas.registry import SchemaRegistry
+    from woodpecker.streaming.client.replicas.replica import (
+        ApplyList,
+        ChannelReplica,
+        ReplicaOptions,
+    )
 
 
 class Channel(ChannelAdmin):
@@ -298,6 +306,63 @@ class Channel(ChannelAdmin):
         return (BatchesAndSignals if ticks else BatchConsumption).over(
             self._deliveries(start, end, where, credit_bytes, ticks=ticks)
         )
+
+    def replica(
+        self,
+        apply: ApplyList,
+        *,
+        save: UseFile | None = None,
+        load: UseFile | None = None,
+        snapshots: Log | None = None,
+        snapshot_every: int | None = None,
+        keep_snapshots: int = 2,
+        name: str = "state",
+        trim: bool = False,
+        skip_barriers: Collection[int] = (),
+    ) -> Opening[ChannelReplica]:
+        """Rebuild your state from the newest snapshot and the channel, and keep it up to date.
+
+        Use the result in ``async with``, which also closes the replica, or await it. The replica is
+        returned once it has caught up. Begin with an empty state. Your functions may be plain or
+        ``async``, and only one of them runs at a time.
+
+        Args:
+            apply: Changes your state by a list of messages, which holds whole transactions and
+                batches of one partition. A barrier comes once, in a list of its own.
+            save: Writes your whole state to the binary file that it is given, in any size. A
+                subscription then holds the messages that the oldest kept snapshot lacks.
+            load: Replaces your whole state with the contents of such a file. It is called at the
+                start, and again whenever the next message has been trimmed. It should return None.
+            snapshots: The plain log in which the snapshots are stored.
+            snapshot_every: Save a snapshot in the background after this many messages. By default,
+                only ``ChannelReplica.snapshot`` saves one.
+            keep_snapshots: How many snapshots to keep, from 1 to 100.
+            name: Replicas with the same name share their snapshots. Give each kind of state that
+                you derive from one channel its own name.
+            trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
+            skip_barriers: The ids of barriers to leave out, after an error has named them.
+        Raises:
+            InvalidRequest: An argument is invalid, the snapshots are those of an earlier channel
+                with this name, or a leader runs version 0.5.0 or older.
+            OutOfRange: Messages were removed, and no snapshot fits the channel.
+            Corrupt: All snapshots that could replace removed messages are damaged, or a barrier
+                lacks a copy.
+            NotFound: The channel or the log was deleted.
+            Unavailable: The service or the store was unreachable for a minute.
+        """
+        # Programs that only send or consume need not load the client of plain logs.
+        from woodpecker.client.replica_base import StateFunctions  # noqa: PLC0415
+        from woodpecker.streaming.client.replicas.replica import ReplicaOptions  # noqa: PLC0415
+
+        options = ReplicaOptions(
+            snapshots=snapshots,
+            snapshot_every=snapshot_every,
+            keep_snapshots=keep_snapshots,
+            name=name,
+            trim=trim,
+            skip_barriers=skip_barriers,
+        )
+        return Opening(replica_of(self, StateFunctions(apply, save, load), options).open())
 
     def to_arrow(
         self,
@@ -582,6 +647,16 @@ class Channel(ChannelAdmin):
             where=as_where(where),
             ticks=ticks,
         )
+
+
+def replica_of(
+    channel: Channel, functions: StateFunctions, options: ReplicaOptions
+) -> ChannelReplica:
+    """Return a replica that is not open yet. The blocking API brings its own ``functions``."""
+    from woodpecker.streaming.client.replicas.replica import ChannelReplica  # noqa: PLC0415
+
+    env, lanes, layout = channel._env, channel._lanes, channel._layout  # noqa: SLF001  its own module
+    return ChannelReplica(env, lanes, layout, functions, options)
 
 
 def consume_parts(

@@ -269,7 +269,8 @@ class Consumer:
 
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
-        self.is_over, self.error = True, error
+        # The leader may report the end of a read that has already failed here.
+        self.is_over, self.error = True, error or self.error
         self.has_begun.set()
         self.on_change()
 

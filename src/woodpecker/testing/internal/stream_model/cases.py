@@ -20,6 +20,7 @@ from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
 from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
+from woodpecker.testing.internal.stream_model.replicas.cases import REPLICAS
 from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
 from woodpecker.testing.internal.stream_model.sink_tombstones import SINK_TOMBSTONES
 from woodpecker.testing.internal.stream_model.sinks import SINKS
@@ -60,4 +61,5 @@ PARTS = (
     SPLITS,
     SINKS,
     SINK_TOMBSTONES,
+    REPLICAS,
 )

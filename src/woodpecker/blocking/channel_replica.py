@@ -1,0 +1,58 @@
+"""The blocking form of a channel's replica."""
+
+from __future__ import annotations
+
+from woodpecker import blocking
+from woodpecker.blocking.facade import Handle, Shown, mirror
+from woodpecker.client.log import Log
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.portal import Portal
+from woodpecker.streaming.client.replicas import replica
+from woodpecker.streaming.client.replicas.snapshots import Run, run_here
+from woodpecker.streaming.core.values import Position
+
+
+def log_and_runner(log: blocking.Log | None) -> tuple[Log | None, Run]:
+    """Unwrap the log for snapshots, whose client has an event loop of its own."""
+    if log is None:
+        return None, run_here
+    if not isinstance(log, blocking.Log):
+        raise InvalidRequest(
+            f"snapshots={log!r}: give a log, as create_log of woodpecker.blocking.connect returns it"
+        )
+    return log._inner, log._portal.wait  # noqa: SLF001  a class of this package
+
+
+class ChannelReplica(Shown, Handle):
+    """The blocking form of ``woodpecker.streaming.ChannelReplica``. It is thread-safe.
+
+    Your functions run one at a time in a background thread. Use a lock of your own if other threads
+    must not see the state in the middle of a call.
+    """
+
+    def __init__(self, inner: replica.ChannelReplica, portal: Portal) -> None:
+        self._inner = inner
+        self._portal = portal
+
+    @property
+    def positions(self) -> list[Position]:
+        """A position for each partition. The state contains all messages below them."""
+        return self._inner.positions
+
+    @property
+    def ended_by(self) -> BaseException | None:
+        """The error that ended this replica, or None if there has been none."""
+        return self._inner.ended_by
+
+    @property
+    def snapshot_error(self) -> Exception | None:
+        """The error of the last automatic snapshot, or None if a snapshot has succeeded since."""
+        return self._inner.snapshot_error
+
+    wait_for = mirror(replica.ChannelReplica.wait_for)
+    catch_up = mirror(replica.ChannelReplica.catch_up)
+    snapshot = mirror(replica.ChannelReplica.snapshot)
+
+    def close(self) -> None:
+        """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
+        self._portal.close_handle(self._inner.close)

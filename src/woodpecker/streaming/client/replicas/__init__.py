@@ -1,0 +1,9 @@
+"""Keeps a user's state in step with a channel, as ``client/replica.py`` does for a log.
+
+1. ``replica.py`` asks ``snapshots.py`` for the newest snapshot that the channel can continue, and
+   loads it. The leaders decide that, because only they know what was trimmed or cut off.
+2. ``ordered_reader.py`` reads every partition from there, and chooses what to apply next by the
+   rules of ``streaming/core/read/replica_order.py``.
+3. Between two lists, ``replica.py`` saves the state. ``snapshots.py`` lists it by the rules of
+   ``core/channel_snapshots.py``, and only then moves the subscription and trims.
+"""

@@ -1,0 +1,468 @@
+"""The replica of a channel as users see it: it applies, waits and saves."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Self
+
+from woodpecker.client.log import Log, snapshot_log_of
+from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_counts, why_no_writing
+from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.client.snapshots import SnapshotFile
+from woodpecker.core.channel_snapshots import Head, Owner, Place, covers
+from woodpecker.core.ids import check_name
+from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.shared import SharedQuestions
+from woodpecker.runtime.waves import in_pool, together
+from woodpecker.streaming.client.connection.failures import without_advice
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader
+from woodpecker.streaming.client.replicas.snapshots import (
+    ChannelCheck,
+    Run,
+    Snapshots,
+    Survey,
+    place_of,
+    position_of,
+    run_here,
+    tombstones_end,
+)
+from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
+from woodpecker.streaming.core.values import PartitionId, Position
+from woodpecker.streaming.requests import ReadPoint
+
+SAVE_TRIES = 8
+
+ApplyList = Callable[[list[Message]], object]
+
+_log = logging.getLogger("woodpecker.replica")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaOptions:
+    """The arguments of ``Channel.replica`` other than its functions. ``run`` is for ``snapshots``."""
+
+    snapshots: Log | None
+    snapshot_every: int | None
+    keep_snapshots: int
+    name: str
+    trim: bool
+    skip_barriers: Collection[int]
+    run: Run = run_here
+
+    def check(self, functions: StateFunctions) -> None:
+        """Raise InvalidRequest if an argument is invalid, or would have no effect."""
+        check_name(self.name, "replica")
+        check_counts(self.snapshot_every, self.keep_snapshots, "messages")
+        if self.snapshots is not None and not isinstance(self.snapshots, Log):
+            raise InvalidRequest(
+                f"snapshots={self.snapshots!r}: give a log, as create_log of woodpecker.connect returns it"
+            )
+        if (self.snapshots is None) != (functions.load is None):
+            raise InvalidRequest("load= and snapshots=, which is the log for them, need each other")
+        if type(self.trim) is not bool:
+            raise InvalidRequest(f"trim={self.trim!r}: use True or False")
+        ids = self.skip_barriers
+        is_list = isinstance(ids, list | tuple | set | frozenset)
+        if not is_list or any(type(one) is not int for one in ids):
+            raise InvalidRequest(
+                f"skip_barriers={ids!r}: give a list of the ids that an error named"
+            )
+
+
+class ChannelReplica(BaseReplica):
+    """Your state, kept in step with a channel, as returned by ``Channel.replica``.
+
+    It applies new messages in the background until it is closed. It keeps trying while the service
+    is unreachable. It ends if ``apply`` or ``load`` raises, if the channel is deleted or damaged, or
+    if a barrier lacks a copy. Every method then raises that error, and so does ``close`` if no other
+    method has raised it yet.
+
+    Any number of tasks of one event loop may share it. It is not thread-safe.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        lanes: Lanes,
+        layout: Layout,
+        functions: StateFunctions,
+        options: ReplicaOptions,
+    ) -> None:
+        options.check(functions)
+        first = layout.first
+        self._channel = f"{first.name}:0" if layout.is_first_alone else first.name
+        super().__init__(env.runtime, f"channel {self._channel!r}", options.name, functions)
+        self._env = env
+        self._lanes = lanes
+        self._layout = layout
+        self._options = options
+        self._log = None if options.snapshots is None else snapshot_log_of(options.snapshots)
+        self._read_points = partial(SharedQuestions(env.runtime, self._ask_read_points), None)
+        self._leaders = ChannelCheck(lanes, layout, self._read_points)
+        self._snapshots: Snapshots | None = None
+        self._reader: OrderedReader | None = None  # None while the state is being replaced
+        self._places: list[Position] = []
+        self._created_ticks: list[int] = []
+        self._changed_at: dict[int, Position] = {}  # the end of the last applied list, by partition
+        self._tombstones: Sequence[tuple[int, int]] = ()  # see ``Place.tombstones_end``
+        self._count = self._saved_count = 0  # of the messages in the state
+        self._last_seen: Head | None = None  # the newest snapshot at the last look
+        self._fresh_ms = -math.inf  # when the last completed ``catch_up`` began
+        if options.snapshot_every is not None or options.trim:
+            self._check_can_save()
+
+    def __repr__(self) -> str:
+        return f"<Replica {self._name!r} of {self._subject}>"
+
+    @property
+    def positions(self) -> list[Position]:
+        """A position for each partition. The state contains all messages below them."""
+        return [one.of(self._origin(at)) for at, one in enumerate(self._places)]
+
+    async def open(self) -> Self:
+        """Internal: load the newest snapshot, and apply the messages up to the end."""
+        try:
+            await self._start(PATIENCE_MS, None)
+            if self._snapshots is not None and self._why_no_saving() is None:
+                await self._snapshots.hold()
+            self._following = self._runtime.spawn(self._run(), f"replica of {self._subject}")
+            await self.catch_up()
+        except BaseException:
+            await self._stop()
+            raise
+        self._has_opened = True
+        return self
+
+    async def wait_for(self, position: Position, *, timeout_s: float | None = None) -> None:
+        """Wait until the message at ``position`` has been applied, for example to read your own write.
+
+        Args:
+            position: As a producer, a commit or a broadcast has returned it, in any partition.
+            timeout_s: How long to wait. By default there is no limit.
+        Raises:
+            TimeoutError: ``timeout_s`` has passed. The replica stays usable.
+            InvalidRequest: The position belongs to another channel, or does not name its partition.
+            OutOfRange: A restore has cut the position off.
+        """
+        if not isinstance(position, Position):
+            raise InvalidRequest(f"wait_for needs the position of a message, not {position!r}")
+        _check_seconds("timeout_s", timeout_s)
+        self._check()
+        async with asyncio.timeout(timeout_s):
+            number = await self._layout.index_of(position)
+            await self._check_position(number, position)
+            await self._reach({number: position.after()}, "wait_for")
+
+    async def catch_up(
+        self, *, max_age_s: float | None = None, timeout_s: float | None = None
+    ) -> None:
+        """Wait until every message that was acknowledged before this call has been applied.
+
+        Concurrent calls share their requests. An open Kafka transaction, or a barrier that has not
+        reached all its partitions yet, delays the call if such messages lie behind it.
+
+        Args:
+            max_age_s: Return at once if a call that began at most this long ago has completed.
+            timeout_s: How long to wait. By default there is no limit.
+        Raises:
+            TimeoutError: ``timeout_s`` has passed. The replica stays usable.
+            Unavailable: A leader did not answer within the client's ``timeout_s``.
+        """
+        _check_seconds("max_age_s", max_age_s)
+        _check_seconds("timeout_s", timeout_s)
+        self._check()
+        self._check_caller("catch_up")
+        began_ms = self._runtime.monotonic_ms()
+        if max_age_s is not None and began_ms - self._fresh_ms < max_age_s * 1000:
+            return
+        async with asyncio.timeout(timeout_s):
+            points = await self._read_points()
+            await self._reach({at: one.position for at, one in enumerate(points)}, "catch_up")
+        self._fresh_ms = max(self._fresh_ms, began_ms)
+
+    async def snapshot(self) -> list[Position]:
+        """Save the state, and release the messages and snapshots that are no longer needed.
+
+        No message is applied while ``save`` runs. Nothing is saved if an intact snapshot is as new
+        already. If the call fails or is cancelled, the earlier snapshots stay valid and the replica
+        stays usable.
+
+        Returns:
+            The positions of the newest snapshot.
+        Raises:
+            InvalidRequest: There is no ``save``, the log's client is read-only, a permission is
+                missing, or one of the replica's own functions made the call.
+            Unavailable, OutcomeUnknown, Conflict: The store or the service did not answer, or other
+                replicas kept saving first. It is safe to repeat the call.
+        """
+        self._check()
+        self._check_caller("snapshot")
+        self._check_can_save()
+        async with self._saving_lock:
+            head = await self._save_now()
+            await self._release(head)
+        return self._positions_of(head)
+
+    async def _stop(self) -> None:
+        await super()._stop()
+        await self._stop_reading()
+
+    @property
+    def _is_client_closed(self) -> bool:
+        return self._lanes.is_closed
+
+    def _origin(self, number: int) -> PartitionId:
+        known = self._created_ticks
+        tick = known[number] if number < len(known) else 0
+        return replace(origin_of(self._layout.partitions[number]), created_tick=tick)
+
+    def _positions_of(self, head: Head) -> list[Position]:
+        return [
+            position_of(one, at + self._layout.first_number) for at, one in enumerate(head.places)
+        ]
+
+    # --- waiting ---
+
+    async def _check_position(self, number: int, position: Position) -> None:
+        """Ask the leader about a position that may be of another channel, or cut off by a restore."""
+        origin, own = position.origin or self._origin(number), self._origin(number)
+        term = self._places[number].term if number < len(self._places) else 0
+        if (
+            origin.vcid not in (0, own.vcid)
+            or origin.created_tick not in (0, own.created_tick)
+            or (position.term and abs(position.term - term) >= LEAST_TERM_JUMP)
+        ):
+            await self._leaders.check_position(number, position)
+
+    async def _ask_read_points(self, _: None) -> list[ReadPoint]:
+        """Ask the coordinator for added partitions, and the known leaders at the same time."""
+        layout = self._layout
+        ask = partial(in_pool, layout.read_point, most=REFRESHES_AT_ONCE)
+        points: list[ReadPoint] = []
+
+        async def ask_leaders() -> None:
+            points.extend(await ask(layout.partitions))
+
+        await together(lambda work: work(), (ask_leaders, layout.current))
+        while len(points) < len(layout.partitions):
+            points += await ask(layout.partitions[len(points) :])
+        self._created_ticks += [one.created_tick for one in points[len(self._created_ticks) :]]
+        return points
+
+    async def _reach(self, points: dict[int, Position], method: str) -> None:
+        """Wait until all below the points is applied, also if a snapshot is loaded meanwhile."""
+        while True:
+            self._check()
+            reader = self._reader
+            # Every partition that is behind is asked for its progress.
+            if reader is not None and all([reader.has_reached(*one) for one in points.items()]):  # noqa: C419
+                return
+            self._check_caller(method)
+            await self._moved.wait()
+
+    # --- following ---
+
+    async def _keep_up(self) -> None:
+        try:
+            loaded = None
+            while True:
+                gap = await self._follow()
+                await self._stop_reading()
+                before, loaded = loaded, await self._start(None, gap)
+                if loaded == before:
+                    raise gap
+        finally:
+            await self._stop_reading()
+
+    async def _follow(self) -> OutOfRange:
+        """Apply messages until the channel cannot continue the state, and return why."""
+        reader, every = self._reader, self._options.snapshot_every
+        assert reader is not None
+        while True:
+            try:
+                step = await reader.next()
+            except OutOfRange as gap:
+                return gap
+            if count := len(step.messages):
+                async with self._state_lock:
+                    self._is_torn = True
+                    await self._functions.apply_all((step.messages,))
+                    self._is_torn = False
+                self._count += count
+                self._changed_at.update(step.moves)
+                if every is not None and self._count - self._saved_count >= every:
+                    self._start_saving(partial(self._save_if_due, every))
+            reader.finish(step)
+            self._wake()
+
+    async def _stop_reading(self) -> None:
+        reader, self._reader, self._fresh_ms = self._reader, None, -math.inf
+        if reader is not None:
+            await reader.close()
+
+    async def _start(self, patience_ms: int | None, gap: OutOfRange | None) -> Head | None:
+        """Load the newest valid snapshot if there is one, and read on from there.
+
+        Args:
+            gap: why the present state cannot be continued, or None if it is still empty.
+        """
+        file = SnapshotFile()
+        try:
+            head, points = await self._find_patiently(file, gap, patience_ms)
+            async with self._state_lock:
+                if head is not None:
+                    self._is_torn = True
+                    await self._call_load(file)
+                    self._is_torn = False
+                self._begin_at(head, points)
+        finally:
+            file.discard()
+        self._wake()
+        return head
+
+    async def _find_patiently(
+        self, file: SnapshotFile, gap: OutOfRange | None, patience_ms: int | None
+    ) -> tuple[Head | None, list[ReadPoint]]:
+        retries = RetryBudget(self._runtime, repr(self), patience_ms)
+        while True:
+            try:
+                points = await self._read_points()
+                return await self._find_start(points, file, gap), points
+            except Unavailable as error:
+                await retries.back_off(error)
+
+    async def _find_start(
+        self, points: Sequence[ReadPoint], file: SnapshotFile, gap: OutOfRange | None
+    ) -> Head | None:
+        if self._snapshots is None and self._log is not None:
+            owner = Owner(
+                replica=self._name,
+                channel=self._channel,
+                created_tick=points[0].created_tick,
+                is_whole=self._layout.is_whole,
+            )
+            run = self._options.run
+            self._snapshots = Snapshots(self._env, self._leaders, self._log, run, owner)
+        if gap is None:
+            # This comes first, because whoever trims has listed a snapshot before.
+            try:
+                await self._leaders.check(())
+            except OutOfRange as error:
+                gap = error
+        if self._snapshots is None:
+            if gap is None:
+                return None
+            text = f"{self!r} needs load= and snapshots= to go on: {without_advice(gap)}"
+            raise OutOfRange(text, earliest=gap.earliest) from gap
+        found = await self._snapshots.find_start(file)
+        if found.newest is None and gap is not None:
+            raise self._snapshots.lost(found, gap) from gap
+        self._snapshots.warn_of(found)
+        if gap is not None and self._following is not None:
+            _log.warning("%r loads a snapshot again: %s", self, without_advice(gap))
+        return found.newest
+
+    def _begin_at(self, head: Head | None, points: Sequence[ReadPoint]) -> None:
+        places = self._positions_of(head) if head else []
+        ticks, skipped = self._created_ticks, {*self._options.skip_barriers}
+        self._reader = OrderedReader(
+            self._env, self._lanes, self._layout, places, ticks, self._read_points, skipped
+        )
+        self._places, self._changed_at = self._reader.places, dict(enumerate(places))
+        self._tombstones = [tombstones_end(one) for one in points]
+        self._count = self._saved_count = head.messages if head else 0
+        self._last_seen = head
+
+    # --- saving ---
+
+    def _why_no_saving(self) -> str | None:
+        if self._functions.save is None or self._log is None:
+            return "a replica needs save=, load= and snapshots= to take snapshots and to trim"
+        return why_no_writing(self._log.env)
+
+    def _postpone_saving(self) -> None:
+        self._saved_count = self._count
+
+    async def _save_if_due(self, every: int) -> None:
+        assert self._snapshots is not None
+        async with self._saving_lock:
+            # Another replica may have saved one meanwhile.
+            newest = await self._snapshots.newest_unchecked()
+            if newest is not None and newest != self._last_seen:
+                self._last_seen, self._saved_count = newest, min(newest.messages, self._count)
+            if self._count - self._saved_count < every:
+                return
+            found = await self._snapshots.survey()
+            if (head := await self._save(found)) is None:
+                self._postpone_saving()
+            else:
+                await self._release(head)
+
+    async def _save_now(self) -> Head:
+        """Return a listed snapshot that has all that the state had when the call began."""
+        assert self._snapshots is not None
+        changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._places))]
+        needed, found = [Place(one.seq, one.index) for one in changed], None
+        for _ in range(SAVE_TRIES):
+            found = await self._snapshots.survey(earlier=found)
+            if (newest := found.newest) is not None:
+                if covers(newest.places, needed) and not found.faults:
+                    return newest
+                await self._overtake(newest)
+            if (head := await self._save(found)) is not None:
+                return head
+        raise Conflict(f"{self!r}: other replicas have kept saving first; try again")
+
+    async def _overtake(self, head: Head) -> None:
+        """Wait until a snapshot of this state could be listed after another replica's."""
+        try:
+            async with asyncio.timeout(self._layout.timeout_s):
+                await self._reach(dict(enumerate(self._positions_of(head))), "snapshot")
+        except TimeoutError:
+            raise Unavailable(
+                f"{self!r} is behind the newest snapshot in some partition; try again later"
+            ) from None
+
+    async def _save(self, found: Survey) -> Head | None:
+        assert self._snapshots is not None
+        assert self._functions.save is not None
+        file = SnapshotFile()
+        try:
+            async with self._state_lock:
+                self._check_whole()
+                places, count = self._places_now(), self._count
+                if found.newest is not None and not covers(places, found.newest.places):
+                    return None
+                await self._functions.use_file(self._functions.save, file)
+            keep = self._options.keep_snapshots
+            return await self._snapshots.store(found, file, places, count, keep)
+        finally:
+            file.discard()
+
+    def _places_now(self) -> tuple[Place, ...]:
+        removed = dict(enumerate(self._tombstones))
+        return tuple(
+            place_of(one, self._origin(at), removed.get(at, (0, 0)))
+            for at, one in enumerate(self._places)
+        )
+
+    async def _release(self, newest: Head) -> None:
+        assert self._snapshots is not None
+        self._last_seen, self._saved_count = newest, min(newest.messages, self._count)
+        await self._snapshots.release(self._options.keep_snapshots, trims=self._options.trim)
+        self._snapshot_error = None
+
+
+def _check_seconds(name: str, value: float | None) -> None:
+    if value is not None and (type(value) not in (int, float) or not value >= 0):
+        raise InvalidRequest(f"{name}={value!r}: give a number of seconds, 0 or more")

@@ -1,0 +1,161 @@
+"""Writers move money within and between shards among faults, and every query finds the whole sum."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import random
+from contextlib import suppress
+
+import pytest
+from tests.seeds import seeds
+from tests.unit.streaming.replicas.kit import Bank
+from tests.unit.streaming.split_kit import run_cluster
+
+import woodpecker as wp
+from woodpecker.app.replica_checks import verify_replicas
+from woodpecker.runtime.tasks import cancel_and_wait
+
+UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)
+
+
+class Day:
+    """``acknowledged`` has the numbers of the transfers that every consistent query must find."""
+
+    def __init__(self, cluster, seed):
+        self.cluster, self.chance = cluster, random.Random(seed)
+        self.numbers, self.acknowledged = itertools.count(), set()
+        self.machines, self.errors = {}, []
+        self.queries = self.loads = 0
+
+    def changes(self):
+        amount = self.chance.randint(1, 99)
+        debited, credited = self.chance.sample("abcdefgh", 2)
+        return {debited: -amount}, {credited: amount}
+
+    async def pause(self, most_s):
+        await asyncio.sleep(self.chance.uniform(0, most_s))
+
+    async def repeat(self, transfer, rows):
+        while True:
+            await self.pause(1)
+            with suppress(*UNKNOWN):
+                await transfer(rows, number := next(self.numbers))
+                self.acknowledged.add(number)
+
+    async def within_shard(self, rows, number):
+        shard = rows.partition(self.chance.randrange(rows.partitions))
+        async with shard.producer() as producer, producer.transaction() as transaction:
+            for change in self.changes():
+                await transaction.send(json.dumps([number, change]).encode())
+                await self.pause(0.1)
+
+    async def between_shards(self, rows, number):
+        count = self.chance.randint(2, rows.partitions)
+        shards = [f"rows:{one}" for one in self.chance.sample(range(rows.partitions), count)]
+        debit, credit = self.changes()
+        payload = json.dumps([number, debit | credit]).encode()
+        await self.cluster.client.broadcast(shards, payload, barrier=True)
+
+    async def by_key(self, rows):
+        """Write rising values for a few keys, which move to the added partitions."""
+        async with rows.producer() as producer:
+            while True:
+                await self.pause(0.5)
+                payload = json.dumps([next(self.numbers), {}]).encode()
+                await producer.send(payload, key=self.chance.choice("abcdefgh"))
+
+    def check(self, bank, acknowledged):
+        assert bank.balances.total() == 0
+        assert set(bank.applied.values()) <= {0, 2}, "a transfer is applied twice, or in part"
+        assert all(bank.applied[number] == 2 for number in acknowledged)
+        self.queries += 1
+
+    async def query(self, machine):
+        bank = Bank()
+
+        async def apply(messages):
+            bank.apply(messages)
+            await self.pause(0.05)
+
+        async with (
+            self.cluster.town.client(machine) as client,
+            machine.client(background=False) as store,
+        ):
+            rows, saved = await client.open_channel("rows"), await store.open_log("saved")
+            async with rows.replica(
+                apply, save=bank.save, load=bank.load, snapshots=saved, snapshot_every=25, trim=True
+            ) as replica:
+                self.loads += bank.loads
+                while True:
+                    acknowledged = set(self.acknowledged)
+                    with suppress(wp.Unavailable):
+                        await replica.catch_up()
+                        self.check(bank, acknowledged)
+                    await self.pause(1)
+
+    def restart_replica(self, name):
+        async def run(machine):
+            try:
+                await self.query(machine)
+            except Exception as error:  # noqa: BLE001  the scenario raises it
+                if not machine.has_ended:
+                    self.errors.append(error)
+
+        if name in self.machines:
+            self.machines[name].kill()
+        machine = self.machines[name] = self.cluster._new_machine(name)
+        machine.task = machine.process.start(run(machine), "replica")
+
+    async def kill_member(self):
+        self.cluster.kill(self.chance.choice(["n0", "n1", "n2"]))
+        await self.pause(8)
+        await self.cluster.grow()
+
+    async def kill_replicas(self):
+        while True:
+            await self.pause(12)
+            self.restart_replica(self.chance.choice(["left", "right"]))
+
+
+@pytest.mark.parametrize("seed", seeds(2, slow=10))
+def test_every_query_finds_the_whole_sum(seed):
+    async def scenario(cluster):
+        day, client = Day(cluster, seed), cluster.client
+        rows = await client.create_channel("rows", partitions=2)
+        await cluster.grow()
+        async with cluster.store() as store:
+            saved = await store.create_log("saved")
+            for name in ("left", "right"):
+                day.restart_replica(name)
+            transfers = (day.within_shard, day.within_shard, day.between_shards)
+            work = [
+                *(day.repeat(one, rows) for one in transfers),
+                day.by_key(rows),
+                day.kill_replicas(),
+            ]
+            tasks = [asyncio.ensure_future(one) for one in work]
+            faults = [
+                day.kill_member,
+                day.kill_member,
+                lambda: cluster.split(rows.partition(1).pchannel, n1=[rows.partition(1).vcid]),
+                lambda: client.alter_channel("rows", partitions=2 * rows.partitions),
+                lambda: client.alter_channel("rows", partitions=2 * rows.partitions),
+            ]
+            for fault in day.chance.sample(faults, len(faults)):
+                await day.pause(6)
+                await fault()
+            await asyncio.sleep(5)
+            for task in tasks:
+                assert not task.done(), task.exception()
+            await cancel_and_wait(*tasks)
+            for error in day.errors:
+                raise error
+            await verify_replicas(saved)
+            async with rows.replica((bank := Bank()).apply, load=bank.load, snapshots=saved):
+                day.check(bank, day.acknowledged)
+            assert day.queries > 10 and bank.loads
+            assert (await rows.count()).messages < len(bank.applied)
+
+    run_cluster(scenario, seed=seed)
