@@ -57,9 +57,10 @@ def test_a_stored_string_stays_valid_and_any_damage_is_refused():
     text = "p1.mM0E0gXPAAZlFyiYgADNBLAHKgPPAAZkLlPzcADnSdSi"
     assert PLACED.to_string() == text
     assert Position.from_string(text).origin == PLACED.origin
+    assert Position.from_string(f"\ufeff{text}\r\n") == PLACED
     damaged = [text[:at] + text[at + 1 :] for at in range(len(text))]
     damaged += [text[:at] + "_" + text[at + 1 :] for at in range(len(text)) if text[at] != "_"]
-    others = ["", "p1.", "p1.é", text + "\n", text * 9, None, text.encode()]
+    others = ["", "p1.", "p1.é", text * 9, None, text.encode()]
     for wrong in [*damaged, *others, text_of([1, 2]), text_of([*FIELDS, -1, 0, 0])]:
         with pytest.raises(wp.InvalidRequest, match="is not a position"):
             Position.from_string(wrong)

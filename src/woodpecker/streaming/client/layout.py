@@ -21,7 +21,6 @@ from woodpecker.streaming.client.connection.calls import (
 )
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
-from woodpecker.streaming.core.backup.history import foreign
 from woodpecker.streaming.core.values import (
     NO_STOP,
     EndForm,
@@ -137,7 +136,7 @@ class Layout:
             self.require_one("a position")
             return 0
         if not 0 <= (index := origin.number - self.first_number) < len(self.partitions):
-            raise InvalidRequest(foreign(origin, self.first.name).message)
+            raise InvalidRequest(origin.differs_from(self.first.name))
         return index
 
     async def may_have_several(self) -> bool:

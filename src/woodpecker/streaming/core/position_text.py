@@ -30,6 +30,8 @@ def numbers_in(text: object) -> list[int] | None:
     """Return the numbers of a string, or None unless ``text_of`` has made exactly this one."""
     if not isinstance(text, str) or len(text) > MAX_CHARS:
         return None
+    # A file or an editor may have added these.
+    text = text.lstrip("\ufeff").strip()
     with suppress(ValueError):
         data = urlsafe_b64decode(text.removeprefix(PREFIX) + "==")
         numbers = _NUMBERS.decode(data[:-_CHECK_BYTES])

@@ -10,7 +10,6 @@ from typing import Any
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.position_text import numbers_in, text_of
 
 Properties = tuple[tuple[bytes, bytes], ...]
 
@@ -38,6 +37,14 @@ class PartitionId:
     vcid: int
     number: int = 0
     created_tick: int = 0
+
+    def differs_from(self, name: str) -> str:
+        """Explain that a position with this origin is not one of the partition with that name."""
+        return (
+            f"that position does not belong to {name!r}, but to another partition (number "
+            f"{self.number} of its channel), perhaps of a deleted channel with the same name: give "
+            "a position of this partition, or discard what you have read and start at 'earliest'"
+        )
 
 
 class _WithOrigin:
@@ -94,16 +101,20 @@ class Position(_WithOrigin):
 
     def to_string(self) -> str:
         """Return a short, URL-safe string from which ``from_string`` restores the position."""
+        from woodpecker.streaming.core.position_text import text_of  # noqa: PLC0415  commands start faster
+
         origin = () if self.origin is None else astuple(self.origin)
         return text_of([*map(int, (self.seq, self.index, self.tick, self.low, self.term)), *origin])
 
     @staticmethod
     def from_string(text: str) -> Position:
-        """Return the position whose ``to_string`` gave this text.
+        """Return the position whose ``to_string`` gave this text. Space around it is ignored.
 
         Raises:
             InvalidRequest: The text is damaged, or is not that of a position.
         """
+        from woodpecker.streaming.core.position_text import numbers_in  # noqa: PLC0415  likewise
+
         match numbers_in(text):
             case [seq, index, tick, low, term]:
                 return Position(seq, index, tick, low, term)

@@ -21,7 +21,6 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.backup.history import foreign
 from woodpecker.streaming.core.values import (
     EndForm,
     PartitionId,
@@ -181,7 +180,7 @@ class Consumer:
         asked = self._asked
         for origin in (asked.start.origin, asked.stop.origin) if self.next is None else ():
             if origin is not None and origin.vcid not in (0, asked.vcid):
-                self.end(InvalidRequest(foreign(origin, asked.channel).message))
+                self.end(InvalidRequest(origin.differs_from(asked.channel)))
         return self.is_over
 
     def on_data(self, frame: Data) -> None:

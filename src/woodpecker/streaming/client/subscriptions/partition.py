@@ -28,7 +28,6 @@ from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.places import start_at
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.backup.history import foreign
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -218,7 +217,7 @@ class PartitionSubscription:
             return
         position = message if isinstance(message, Position) else message.position
         if (origin := position.origin) is not None and origin.vcid not in (0, self._info.vcid):
-            raise InvalidRequest(foreign(origin, self._info.name).message)
+            raise InvalidRequest(origin.differs_from(self._info.name))
         try:
             if is_through:
                 acks.ack_through(position)

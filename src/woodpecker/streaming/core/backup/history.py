@@ -67,12 +67,7 @@ def is_cut_off(position: Position, fork: Fork) -> bool:
 
 def foreign(origin: PartitionId, name: str) -> Refusal:
     """Return the refusal for a position that did not come from the partition with this name."""
-    text = (
-        f"that position does not belong to {name!r}, but to another partition (number "
-        f"{origin.number} of its channel), perhaps of a deleted channel with the same name: give a "
-        "position of this partition, or discard what you have read and start at 'earliest'"
-    )
-    return Refusal(kind=ErrorCode.INVALID, message=text)
+    return Refusal(kind=ErrorCode.INVALID, message=origin.differs_from(name))
 
 
 def of_no_leader(term: int, leader_term: int) -> Refusal:
