@@ -78,6 +78,12 @@ async def check_consume(trial, handle):
     batches = handle.consume_batches(end="tail", where=wp.Where(key=b"a"))
     rows = [Row.of(one) async for batch in batches for one in batch]
     require_rows(rows, [one for one in entries if one.key == b"a"], "consume with a filter")
+    async with handle.consume_batches(end="tail", credit_bytes=1) as batches:
+        rows = [Row.of(one) for one in await anext(batches, [])]
+        stored = [position.to_string() for position in await batches.positions()]
+    start = [wp.streaming.Position.from_string(text) for text in stored]
+    rows += [Row.of(one) async for one in handle.consume(start, end="tail")]
+    require_rows(rows, entries, "consume from a position for each partition")
 
 
 @reader

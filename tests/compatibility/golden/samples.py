@@ -517,6 +517,8 @@ BINARY = [
 NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
 # Versions after commit 27bd2caa write forks, at any feature level.
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
+# Commit 0f8e5db7 added the originals of a restored channel.
+RESTORED_FORK = replace(FORK, originals={7: {2: 60, 5: 89}})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 HEARTBEATS = Heartbeats(epoch=3, sent=17, asked=48, nonce=TOKEN)
 OWNER = Owner(replica="state", channel="rows", created_tick=1_700_000_000_000_000)
@@ -602,6 +604,11 @@ JSON = [
         file="stream-origin.v1.json",
         make=lambda: encode_origin(split_samples.LAYOUT.splits[0]),
         value=split_samples.LAYOUT.splits[0],
+    ),
+    Golden(
+        file="stream-fork-originals.v1.json",
+        make=lambda: encode_fork(RESTORED_FORK),
+        value=RESTORED_FORK,
     ),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
     Golden(

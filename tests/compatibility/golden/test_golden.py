@@ -89,6 +89,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     ),
     "stream-needs.v1.json": decode_needs,
     "stream-fork.v1.json": decode_fork,
+    "stream-fork-originals.v1.json": decode_fork,
     "stream-origin.v1.json": decode_origin,
     "stream-stamp.v1.json": partial(stream_records.decode, type_=StampRecord, where="golden"),
     "stream-settings.v1.json": partial(stream_records.decode, type_=SettingsNote, where="golden"),
