@@ -19,6 +19,7 @@ from woodpecker.runtime.portal import Portal
 CLASSES = (
     streaming.StreamingClient,
     streaming.Channel,
+    streaming.ChannelReplica,
     streaming.Producer,
     streaming.Transaction,
     streaming.Subscription,
@@ -35,6 +36,7 @@ INTERNAL = {
     "spawn",
     "sleep_ms",
 }
+INTERNAL_OF = {streaming.ChannelReplica: {"open"}}
 
 
 class Awaited:
@@ -46,13 +48,13 @@ class Awaited:
             if isinstance(inner, cls):
                 self._class = cls.__name__
                 names = {name for name in dir(inner) if not name.startswith("_")} - INTERNAL
-                for name in names:
+                for name in names - INTERNAL_OF.get(cls, set()):
                     used.setdefault((self._class, name), False)
 
     def _run(self, call):
         async def in_loop():
             result = call()
-            return await result if inspect.iscoroutine(result) else result
+            return await result if asyncio.iscoroutine(result) else result
 
         return self._wrap(self._portal.call(in_loop()))
 
@@ -199,6 +201,15 @@ def work(client, partitions):
     yield channel.describe_queue("resize")
 
 
+def replicate(client, partitions):
+    channel, applied = client.create_channel("rows", partitions=partitions), []
+    with channel.replica(applied.extend) as replica, channel.producer() as producer:
+        yield replica.wait_for(producer.send(b"row", key=b"7")), replica.catch_up(max_age_s=0)
+        yield [message.payload for message in applied], repr(replica)
+        yield [position.partition for position in replica.positions], outcome(replica.snapshot)
+        yield replica.ended_by, replica.snapshot_error, replica.close()
+
+
 def scenario(client, partitions):
     client.open().create_channel("orders", partitions=partitions, retention_age_s=60)
     client.alter_channel("orders", attributes={"team": "shop"})
@@ -210,6 +221,7 @@ def scenario(client, partitions):
     yield from consume(channel)
     yield from compact(client, partitions)
     yield from work(client, partitions)
+    yield from replicate(client, partitions)
     yield [made.name for made in client.create_channels(["x", "y"])]
     yield sorted(client.broadcast(["x", "y"], b"schema", key="k"))
     yield client.delete_channel("x"), client.list_channels(), client.close()

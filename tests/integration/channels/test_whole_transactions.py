@@ -86,6 +86,8 @@ async def test_a_leader_of_the_release_serves_all_but_a_strict_reader(tmp_path):
         assert sum(parts, []) == [b"first", *ROWS, *ROWS, b"last"]  # noqa: RUF017
         with pytest.raises(wp.InvalidRequest, match=r"runs version 0\.5\.0 or older"):
             await anext(strictly(channel))
+        with pytest.raises(wp.InvalidRequest, match=r"runs version 0\.5\.0 or older"):
+            await channel.replica(len)
         async with channel.consume_batches() as batches:
             await anext(batches)
             (stored,) = await batches.positions()

@@ -6,10 +6,13 @@ import asyncio
 import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from tests.combinations.stateful.kafka_client import KafkaClient
 from tests.unit.streaming import test_colon_names
 from tests.unit.streaming.replicas.kit import Pausing, Rows, database, send, write_round
+from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
 from woodpecker.blocking import streaming as blocking_streaming
@@ -288,6 +291,25 @@ async def test_a_skipped_copy_is_named_and_can_be_left_out(is_crossed):
         assert not {"X", "Y", "a0"} & {*state.seen}
         async with db.rows.replica((state := Rows()).apply, skip_barriers=[1]):
             assert sorted(state.seen) == ["Y"] * is_crossed + ["a0", "a1"]
+
+
+@pytest.mark.deep
+def test_an_open_kafka_transaction_holds_up_only_its_partition():
+    async def scenario(cluster):
+        rows = await cluster.client.create_channel("rows", partitions=2)
+        kafka = KafkaClient(cluster, "rows")
+        batch = [SimpleNamespace(key=None, value=one) for one in (b"debit", b"credit")]
+        async with rows.replica((state := Rows()).apply) as replica:
+            for commit in (False, True):
+                await kafka.produce(0, batch, kafka.transactional_id)
+                await replica.wait_for(await send(rows.partition(1), "other"))
+                with pytest.raises(TimeoutError):
+                    await replica.catch_up(timeout_s=2)
+                await kafka.end_transaction(commit=commit)
+                await replica.catch_up()
+        assert state.lists == [["other"], ["other"], ["debit", "credit"]]
+
+    run_cluster(scenario)
 
 
 # --- added partitions ---
