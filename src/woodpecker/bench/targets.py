@@ -42,6 +42,8 @@ PARTS = (
     "modes",
     "restart",
     "merging",
+    "database",
+    "replicas",
     "rebalance",
     "backup_pause",
     "transactions",

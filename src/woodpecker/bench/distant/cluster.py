@@ -25,13 +25,14 @@ class DistantMember:
     def __init__(self, store: str, directory: Path) -> None:
         directory.mkdir()
         self.kafka = f"{HOST}:{free_port()}"
-        self._http_port = free_port()
+        port, journal_port, self._http_port = free_port(), free_port(), free_port()
+        self.address, self.journal = f"{HOST}:{port}", f"{HOST}:{journal_port}"
         self._log = directory / "member.log"
         self._running = AsyncExitStack()
         self._argv = [
             sys.executable, "-m", "woodpecker", "up", "--store", store,
-            "--dir", str(directory / "journal"), "--advertise", HOST, "--port", str(free_port()),
-            "--journal-port", str(free_port()), "--kafka", self.kafka,
+            "--dir", str(directory / "journal"), "--advertise", HOST, "--port", str(port),
+            "--journal-port", str(journal_port), "--kafka", self.kafka,
             "--http", f"{HOST}:{self._http_port}",
         ]  # fmt: skip
 
@@ -71,11 +72,16 @@ async def quorum_cluster(directory: Path) -> AsyncIterator[Sequence[DistantMembe
     store = str(directory / "store")
     async with AsyncExitStack() as stack:
         members = await _start_members(stack, store, directory)
-        argv = [*WOODPECKER, "--store", store, "cluster", "mode", "quorum", "--yes"]
-        async with running(argv) as command:
-            if await command.wait():
-                raise Unavailable("the cluster did not change its mode, for the reason above")
+        await use_quorum(store)
         yield members
+
+
+async def use_quorum(store: str) -> None:
+    """Switch a running cluster to mode ``quorum``. Raises: Unavailable."""
+    argv = [*WOODPECKER, "--store", store, "cluster", "mode", "quorum", "--yes"]
+    async with running(argv) as command:
+        if await command.wait():
+            raise Unavailable("the cluster did not change its mode, for the reason above")
 
 
 async def _start_members(

@@ -8,15 +8,13 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 
 from woodpecker.bench.append import Say
-from woodpecker.bench.distant.cluster import distant_cluster
+from woodpecker.bench.distant.cluster import distant_cluster, use_quorum
 from woodpecker.bench.figures import latency_figures
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import make_topic
-from woodpecker.bench.processes import end_with_parent, running
+from woodpecker.bench.processes import end_with_parent
 from woodpecker.bench.quiet_topic import PROBE_RATE, probe_topic
-from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
 from woodpecker.streaming.core.channels.modes import MODE
 
 MODES = ("object", "quorum")
@@ -58,10 +56,7 @@ async def _run(
     loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
     async with distant_cluster(base) as (store, members):
         if cluster_mode == "quorum":
-            argv = [*WOODPECKER, "--store", store, "cluster", "mode", cluster_mode, "--yes"]
-            async with running(argv) as command:
-                if await command.wait():
-                    raise Unavailable("the cluster did not change its mode, for the reason above")
+            await use_quorum(store)
         address = members[0].kafka
         names = [await asyncio.to_thread(make_topic, address, one) for one in topics.values()]
         with ProcessPoolExecutor(len(names), context, end_with_parent) as pool:
