@@ -511,6 +511,12 @@ BINARY = [
         make=lambda: encode_column(archive_samples.CHANGES),
         value=archive_samples.CHANGES,
     ),
+    # This belongs to feature level 10. Its sample store names the commit that wrote it.
+    Golden(
+        file="stream-broadcast-origin.v1",
+        make=lambda: with_origin((), broadcast_samples.ORIGIN, broadcast_samples.OFFSET)[0][1],
+        value=broadcast_samples.ORIGIN,
+    ),
 ]
 
 # Reports of needs belong to feature level 5.
@@ -651,7 +657,7 @@ JSON = [
         make=lambda: stream_records.encode(PINNED_PCHANNEL, nonce="5" * 32),
         value=PINNED_PCHANNEL,
     ),
-    # These three belong to feature level 10. Its sample store names the commit that wrote them.
+    # These two belong to feature level 10. Its sample store names the commit that wrote them.
     Golden(
         file="stream-broadcast.v2.json",
         make=lambda: stream_records.encode(broadcast_samples.BARRIER, nonce="5" * 32),
@@ -661,11 +667,6 @@ JSON = [
         file="stream-broadcast-expiry.v1.json",
         make=lambda: stream_records.encode(broadcast_samples.EXPIRY, nonce="5" * 32),
         value=broadcast_samples.EXPIRY,
-    ),
-    Golden(
-        file="stream-broadcast-origin.v1",
-        make=lambda: with_origin((), broadcast_samples.ORIGIN, broadcast_samples.OFFSET)[0][1],
-        value=broadcast_samples.ORIGIN,
     ),
     Golden(
         file="stream-layout.v1.json",

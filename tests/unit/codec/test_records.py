@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
@@ -37,6 +37,8 @@ from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.backup.notes import SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
+    BroadcastExpiry,
+    BroadcastRecord,
     CatalogHead,
     CatalogPage,
     CheckpointsRecord,
@@ -59,6 +61,9 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "pairing": records.decode_pairing,
     "heartbeats": records.decode_heartbeats,
     "snapshots": records.decode_snapshots,
+    "channelsnapshots": records.decode_listing,
+    # Places are equal if their seqs and indexes are, but every field counts here.
+    "snapshothead": lambda data, **where: asdict(records.decode_snapshot_head(data, **where)),
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "origin": origins.decode_origin,
@@ -73,6 +78,8 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "issuerkeys": partial(stream_records.decode, type_=KeptKeys, where="record"),
     "srestore": partial(stream_records.decode, type_=RestoreRecord, where="record"),
     "restoredlog": partial(stream_records.decode, type_=RestoredLog, where="record"),
+    "broadcast": partial(stream_records.decode, type_=BroadcastRecord, where="record"),
+    "broadcastexpiry": partial(stream_records.decode, type_=BroadcastExpiry, where="record"),
     "scut": partial(stream_records.decode, type_=CutRecord, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),
