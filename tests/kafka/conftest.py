@@ -83,10 +83,10 @@ def python_with(version):
     return str(place / "bin" / "python"), {}
 
 
-def pip_installed(requirement):
+def pip_installed(requirement, *options):
     """The environment in which Python finds this package and its dependencies; cached."""
     place = CACHE / requirement.replace("==", "-")
-    _cached([*PIP_INSTALL, "--target"], place, requirement)
+    _cached([*PIP_INSTALL, *options, "--target"], place, requirement)
     return {"PYTHONPATH": str(place)}
 
 
