@@ -176,6 +176,7 @@ def test_forged_values(kind: str, value: bytes) -> None:
 def test_a_record_above_its_limit_is_not_even_looked_at(kind: str) -> None:
     limits = {
         "page": records.MAX_PAGE_BYTES,
+        "snapshothead": records.MAX_PAGE_BYTES,
         "register": records.MAX_REGISTER_BYTES,
         "needs": needs.MAX_BYTES,
         "fork": forks.MAX_BYTES,
