@@ -11,6 +11,7 @@ from copy import copy
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.values import Position
 
 TIMEOUT_MAX_S = 7 * 86_400
@@ -50,6 +51,14 @@ async def catch_up(
         ) from None
 
 
+def may_be_cut_off(place: Position, point: Position) -> bool:
+    """Whether a restore may lie between a reader's place and a point that it has passed [C880].
+
+    The restored log uses seqs again, so only the leader can tell whether the place counts.
+    """
+    return place > Position(0) and point.term - place.term >= LEAST_TERM_JUMP
+
+
 class Reached:
     """How far a reader has come in each partition, and the tasks that wait for it."""
 
@@ -66,6 +75,10 @@ class Reached:
             return False
         self._changed.set()
         return True
+
+    def place(self, partition: int) -> Position:
+        """Return how far a partition has come that a wait has covered."""
+        return self._reached[partition]
 
     def end(self, error: WoodpeckerError) -> None:
         """Fail all present and later waits, because the reader has ended."""

@@ -17,10 +17,10 @@ from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
-from woodpecker.streaming.client.read.catching_up import Reached, catch_up
+from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
-from woodpecker.streaming.client.read.places import position_of, stop_at
+from woodpecker.streaming.client.read.places import position_of, start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import (
     ANYTHING,
@@ -124,10 +124,12 @@ async def check_origin(lane: ConsumeLane, own: PartitionId, name: str, point: Po
         and (not own.created_tick or given.created_tick in (0, own.created_tick))
     ):
         return
-    latest = Start(form=StartForm.LATEST)
-    asked = Asked(
-        vcid=own.vcid, channel=name, start=latest, stop=stop_at(point), where=ANYTHING, ticks=False
-    )
+    await _probe(lane, own.vcid, name, Start(form=StartForm.LATEST), stop_at(point))
+
+
+async def _probe(lane: ConsumeLane, vcid: int, name: str, start: Start, stop: Stop) -> None:
+    """Raise the leader's refusal of a read that has no messages."""
+    asked = Asked(vcid=vcid, channel=name, start=start, stop=stop, where=ANYTHING, ticks=False)
     with closing(Deliveries(lane, asked, 1)) as probe:
         await probe.next()
 
@@ -216,6 +218,11 @@ class ChannelDeliveries:
                 lane = self._lanes.consume(info.pchannel, has_end=True)
                 await check_origin(lane, known or origin_of(info), info.name, point)
         await self._reached.wait(points, self._ask_progress)
+        for number, point in points.items():
+            if may_be_cut_off(place := self._reached.place(number), point):
+                info = self._layout.partitions[number]
+                lane = self._lanes.consume(info.pchannel, has_end=True)
+                await _probe(lane, info.vcid, info.name, start_at(place), stop_at(Position(0)))
 
     async def positions(self) -> list[Position]:
         """Return where to resume in each partition, after the deliveries that ``next`` has returned.

@@ -212,7 +212,8 @@ class OrderedReader:
         part.messages = messages[at:]
         return Step(messages[:at], {number: messages[at].position})
 
-    def _fail(self, error: WoodpeckerError) -> None:
+    def fail(self, error: WoodpeckerError) -> None:
+        """Make ``next`` raise an error."""
         self._error = error
         self._turns.wakeup.wake()
 
@@ -256,7 +257,7 @@ class OrderedReader:
                 await self._env.runtime.sleep_ms(RETRY_MS)
                 continue
             except WoodpeckerError as error:
-                self._fail(error)
+                self.fail(error)
                 return
             points = [one.position for one in found]
             for number, end in arrived.items():
@@ -307,7 +308,7 @@ class OrderedReader:
                     if count == WARN_AFTER_CHECKS and barrier not in points:
                         self._warn_of(barrier)
         except WoodpeckerError as error:
-            self._fail(error)
+            self.fail(error)
 
     async def _check_barrier(self, barrier: Barrier, points: dict[Barrier, list[Position]]) -> None:
         """Raise Corrupt if a partition will never reach a barrier [C854]."""

@@ -25,6 +25,7 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout, origin_of
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.read.catching_up import may_be_cut_off
 from woodpecker.streaming.client.replicas.ordered_reader import NOWHERE, OrderedReader
 from woodpecker.streaming.client.replicas.snapshots import (
     ChannelCheck,
@@ -261,14 +262,39 @@ class ChannelReplica(BaseReplica):
 
     async def _reach(self, points: dict[int, Position], method: str) -> None:
         """Wait until all below the points is applied, also if a snapshot is loaded meanwhile."""
+        confirmed: set[tuple[OrderedReader, int]] = set()
         while True:
             self._check()
             reader = self._reader
             # Every partition that is behind is asked for its progress.
             if reader is not None and all([reader.has_reached(*one) for one in points.items()]):  # noqa: C419
-                return
-            self._check_caller(method)
-            await self._moved.wait()
+                doubted = {
+                    (reader, number)
+                    for number, point in points.items()
+                    if may_be_cut_off(reader.places[number], point)
+                }
+                if doubted <= confirmed:
+                    return
+                self._check_caller(method)
+                await self._confirm(reader, [number for _, number in doubted - confirmed])
+                confirmed |= doubted
+            else:
+                self._check_caller(method)
+                await self._moved.wait()
+
+    async def _confirm(self, reader: OrderedReader, numbers: Sequence[int]) -> None:
+        """Return once the leaders have accepted a reader's places, or it is replaced [C880]."""
+
+        async def ask(number: int) -> None:
+            await self._leaders.try_start(self._layout.partitions[number], reader.places[number])
+
+        try:
+            await in_pool(ask, sorted(numbers), REFRESHES_AT_ONCE)
+        except OutOfRange as gap:
+            reader.fail(gap)
+            while self._reader is reader:
+                self._check()
+                await self._moved.wait()
 
     # --- following ---
 

@@ -111,7 +111,7 @@ class ChannelCheck:
             if place != NOTHING and place.created_tick != point.created_tick:
                 raise OutOfRange(f"it was made of another partition with the name {info.name!r}")
             try:
-                await self._try_start(info, position_of(place, number + layout.first_number))
+                await self.try_start(info, position_of(place, number + layout.first_number))
             except InvalidRequest as error:
                 if place.vcid in (0, info.vcid):
                     raise
@@ -130,12 +130,13 @@ class ChannelCheck:
         """Raise InvalidRequest or OutOfRange unless a partition has, or once had, a position."""
         info = self.layout.partitions[number]
         try:
-            await self._try_start(info, position)
+            await self.try_start(info, position)
         except OutOfRange as error:
             if _TRIMMED not in str(error):
                 raise OutOfRange(f"channel {info.name!r}: {without_advice(error)}") from error
 
-    async def _try_start(self, info: ChannelInfo, place: Position) -> None:
+    async def try_start(self, info: ChannelInfo, place: Position) -> None:
+        """Raise what the leader answers if a reader cannot continue at a place."""
         with closing(open_partition(self.lanes, info, place, stop_at(NOWHERE))) as deliveries:
             try:
                 async with asyncio.timeout(self.layout.timeout_s):
