@@ -154,12 +154,21 @@ async def _trim(trial, handle, before, offsets, hold):
     if reference.is_mirrored:
         await _require_refusal_by_mirror(handle.trim(before, hold=hold))
         return
-    holders = reference.stored_subscriptions.values() if hold else ()
     await trial.observe()
     result = await handle.trim(before, hold=hold)
     trial.mark_removable()
     readable = reference.readable()
     certain = [one for one in readable if one.must_be_kept]
+    expect_trim(trial, offsets, hold=hold)
+    await trial.observe()
+    least, most = (sum(not one.is_kept for one in some) for some in (certain, readable))
+    require(least <= result.messages <= most, "a trim's count differs", f"{result}, not {most}")
+
+
+def expect_trim(trial, offsets, *, hold):
+    """Tell the reference of a trim before an offset in each of some partitions."""
+    reference = trial.reference
+    holders = reference.stored_subscriptions.values() if hold else ()
     for number, offset in offsets.items():
         partition = reference.partitions[number]
         # A subscription's position, at which the trim stops, is known only within these bounds.
@@ -171,9 +180,6 @@ async def _trim(trial, handle, before, offsets, hold):
         reference.cut(partition, partition.trim_point(least), "trim")
         for entry in partition.entries[:most]:
             entry.may_expire |= entry.offset < partition.trim_point(most)
-    await trial.observe()
-    least, most = (sum(not one.is_kept for one in some) for some in (certain, readable))
-    require(least <= result.messages <= most, "a trim's count differs", f"{result}, not {most}")
 
 
 class DeleteRecords(Step):
@@ -326,7 +332,7 @@ class CrashDuringAlter(Step):
 class BackUp(Step):
     async def run(self, trial):
         directory = trial.directory / f"backup-{len(trial.moments)}"
-        await trial.cluster.back_up(directory)
+        await trial.back_up(directory)
         trial.mark_removable()
         trial.backup = directory, copy.deepcopy(trial.reference)
 

@@ -135,7 +135,7 @@ class BusyBackUp(Step):
                 tasks.append(asyncio.create_task(self._split(trial, 1)))
             await asyncio.sleep(1)
             began = len(relay.made) - 1
-            await trial.cluster.back_up(directory, slow_ms=self.slow_ms)
+            await trial.back_up(directory, slow_ms=self.slow_ms)
             await asyncio.gather(*tasks)
         await self._write(trial, survivor)
         if self.survivor:

@@ -183,13 +183,14 @@ class Channel:
     Attributes:
         number: tells it from other channels of its name.
         table_commits: the commits of Iceberg sinks whose positions belong to its history.
+        snapshot_rows: what the newest snapshot of its replicas has, by the channel's vcid.
     """
 
     _numbers = itertools.count()
 
     def __init__(self, partitions, policy):
         self.number = next(self._numbers)
-        self.table_commits = set()
+        self.table_commits, self.snapshot_rows = set(), {}
         self.policy = policy
         self.partitions = []
         self.subscriptions = {}
@@ -215,6 +216,18 @@ class Channel:
     @property
     def has_open_transaction(self):
         return any(one.stable_end < one.end for one in self.partitions)
+
+    def may_be_beyond_snapshot(self, vcid):
+        """Return whether messages may be gone that the newest snapshot of its replicas lacks."""
+        # A channel that was brought back alone has another vcid, and has left its snapshots behind.
+        rows = self.snapshot_rows.get(vcid, ())
+        for partition in self.partitions:
+            lacking = [one for one in partition.entries if one.row not in rows]
+            if any(one.may_be_compacted and one.value is None for one in lacking):
+                return True
+            if partition.start and partition.entries[partition.start - 1] in lacking:
+                return True
+        return False
 
     def append(self, partition, entries, now_s, *, as_unit=False):
         first = partition.end

@@ -20,6 +20,7 @@ from tests.combinations.stateful.cluster import without_threads_and_sockets
 from tests.combinations.stateful.mirroring import with_mirror
 from tests.combinations.stateful.reading import READERS, Read
 from tests.combinations.stateful.reference import Disagreement
+from tests.combinations.stateful.replicating import with_replicas
 from tests.combinations.stateful.sending import KafkaTransaction, Send
 from tests.combinations.stateful.sinking import with_sinks
 from tests.combinations.stateful.splitting import with_splits
@@ -55,7 +56,7 @@ def draw(seed, *, new_features=True, sinks=True):
     fifth one makes a backup under load, chains transactions or protects the channel. Every seventh
     one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory,
     and three in thirteen have full processes. All that is left out if ``new_features`` is false.
-    With ``sinks``, two seeds in nine fill an Iceberg table.
+    With ``sinks``, two seeds in nine fill an Iceberg table, and two others have replicas.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -89,6 +90,8 @@ def draw(seed, *, new_features=True, sinks=True):
         middle = with_chains(middle, rng)
     if sinks and seed % 9 in (1, 6):
         middle = with_sinks(middle, rng)
+    if sinks and seed % 9 in (0, 7):
+        middle = with_replicas(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

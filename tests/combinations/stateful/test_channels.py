@@ -164,6 +164,36 @@ def test_a_sink_stops_only_at_a_gap(steps, gaps):
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize(
+    ("steps", "gaps"),
+    [
+        ("Send(); TrimAll(); Send(); Restore()", 1),
+        ("AddPartition(); Send(partition=-1); Broadcast(); Broadcast(); Split(); Restart()", 0),
+        ("BackUp(); Send(); Replicate(trim=True); Restore(); Send(count=6)", 0),
+        ("BackUp(); Send(); Replicate(trim=True); BringBack(); Send(count=6)", 1),
+        ("SetAge(seconds=20); Send(); Wait(seconds=30); Replicate(); Wait(seconds=30)", 0),
+        (
+            (
+                "KeepReplicating(); KafkaTransaction(then='stay open'); Broadcast(); Broadcast(); "
+                "Split(); KafkaTransaction(then='abort'); AddPartition(); Restart(); "
+                "Send(partition=-1); Replicate(trim=True); Transaction(); StopReplicating()"
+            ),
+            0,
+        ),
+    ],
+    ids=["trim", "split", "restore", "restored alone", "retention", "running"],
+)
+def test_a_replica_stops_only_at_a_gap(steps, gaps):
+    coverage = Counter()
+    start = "Setup(members=2, partitions=2, eager_archive=True); Send(); Broadcast(); Broadcast()"
+    steps = f"{start}; Replicate(trim=True); {steps}; Replicate(); Read(reader='lags')"
+    assert run(parse(steps), coverage) is None
+    assert coverage["replicas out of range"] == gaps
+    assert coverage["barriers in replicas"]
+    assert gaps or coverage["replicas from a snapshot"]
+
+
+@pytest.mark.deep
 @pytest.mark.parametrize("step", ["Sicken()", "Sicken(ailment='hangs')", "ScaleIn()"])
 def test_logs_that_move_by_themselves_survive_changes(step):
     steps = (

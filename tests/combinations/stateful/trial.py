@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
+import shutil
 from contextlib import suppress
 
 from tests.combinations.stateful.cluster import Cluster
@@ -22,6 +24,7 @@ import woodpecker as wp
 from woodpecker.testing.virtual import START_US
 
 NAME, NEIGHBOUR = "orders", "neighbour"
+SNAPSHOTS = "snapshots"  # the plain log of the replicas
 FILLER = "filler-"  # begins the names of empty channels in the logs of the first one
 COMPACTION = wp.streaming.Compaction(max_lag_ms=2_000, delete_retention_ms=15_000)
 
@@ -180,6 +183,24 @@ class Trial:
             with suppress(wp.NotFound):
                 await self.transaction.end(commit=False)
             self.transaction = None
+
+    async def back_up(self, directory, slow_ms=0):
+        """Make a backup. If it names a replica that cannot start, retire that one as it advises."""
+        try:
+            await self.cluster.back_up(directory, slow_ms)
+        except wp.Corrupt as error:
+            if not (cursors := re.findall(rf"cursor delete {SNAPSHOTS} (\S+)", str(error))):
+                raise
+            await self.observe()
+            may_be_lost = self.reference.may_be_beyond_snapshot(self.old_handle.vcid)
+            require(may_be_lost, "a backup gives up a replica that missed nothing", error)
+            async with self.cluster.store() as store:
+                found = await (await store.open_log(SNAPSHOTS)).cursors()
+                await next(one for one in found if one.name == cursors[0]).delete()
+            self.reference.snapshot_rows = {}
+            self.coverage["replicas retired"] += 1
+            shutil.rmtree(directory)
+            await self.cluster.back_up(directory, slow_ms)
 
     def mark_removable(self):
         self.reference.mark_removable(self.now_s)
