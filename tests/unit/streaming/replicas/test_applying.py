@@ -318,9 +318,15 @@ def test_an_open_kafka_transaction_holds_up_only_its_partition():
 @pytest.mark.parametrize("start", ["running", "empty", "snapshot"])
 @on_virtual_time
 async def test_an_added_partition_never_overtakes_the_older_ones(start):
-    old = [f"{number:09000}" for number in range(300)]
+    class Slow(Pausing):
+        async def apply(self, messages):
+            # Meanwhile, the added partition's messages arrive.
+            await asyncio.sleep(0.1)
+            await super().apply(messages)
+
+    old = [f"{number:090000}" for number in range(40)]
     async with database(1) as db:
-        replica = await (state := Pausing()).of(db.rows, db.saved)
+        replica = await (state := Slow()).of(db.rows, db.saved)
         if start == "snapshot":
             await replica.snapshot()
         state.running.clear()
@@ -335,10 +341,10 @@ async def test_an_added_partition_never_overtakes_the_older_ones(start):
         state.running.set()
         if start != "running":
             await replica.close()
-            replica = await (state := Rows()).of(db.rows, db.saved)
+            replica = await (state := Slow()).of(db.rows, db.saved)
         async with replica:
             await replica.catch_up()
-        assert state.seen.index("new") >= 300 and state.seen.index("newer") == 601
+        assert state.seen.index("new") >= 40 and state.seen.index("newer") == 81
 
 
 @on_virtual_time
