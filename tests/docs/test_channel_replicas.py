@@ -47,7 +47,9 @@ def test_the_program_and_the_commands(tmp_path):
     asyncio.run(run(Rows()))
     state = asyncio.run(run(Rows()))
     assert (state.seen, state.loads) == (["row", "schema"] * 2, 1)
-    assert b"replica 'state@rows' at seq 2" in cli.ok("log", "verify", "rows-state")
+    verify = "log", "verify", "rows-state"
+    assert b"verified snapshot 2 of replica 'state' of channel 'rows'" in cli.ok(*verify)
+    assert cli.json(*verify)["snapshots"][0] == {"replica": "state", "seq": 2, "channel": "rows"}
     asyncio.run(run(Rows(), trim_all))
     assert "cannot start" in cli.fails(14, "log", "verify", "rows-state")
     cli.ok(*shlex.split(commands.splitlines()[-1])[1:])

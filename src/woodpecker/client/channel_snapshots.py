@@ -19,7 +19,22 @@ from woodpecker.core.service_logs import check_free
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.cursors import StoredCursor
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChannelSnapshotId(SnapshotId):
+    """A snapshot of a channel's replica, whose ``seq`` is the snapshot's number."""
+
+    channel: str
+
+    def __str__(self) -> str:
+        return f"snapshot {self.seq} of replica {self.replica!r} of channel {self.channel!r}"
+
+
+def _id_of(owner: Owner, snapshot: Snapshot) -> ChannelSnapshotId:
+    return ChannelSnapshotId(replica=owner.replica, seq=snapshot.seq, channel=owner.channel)
 
 
 def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
@@ -93,12 +108,12 @@ class SnapshotLog:
             for one in listing.kept:
                 head = await self.head_if_intact(owner, one)
                 if head is not None and await self.is_intact(head):
-                    intact.append(SnapshotId(replica=owner.name, seq=one.seq))
+                    intact.append(_id_of(owner, one))
                 else:
                     bad.append(one)
             # Objects are also missing if a saver has replaced their snapshot meanwhile.
             kept = await self.kept(owner) if bad else ()
-            damaged += [SnapshotId(replica=owner.name, seq=one.seq) for one in bad if one in kept]
+            damaged += [_id_of(owner, one) for one in bad if one in kept]
             if kept and all(one in bad for one in kept):
                 where = f"log {self.name!r}: the snapshots of {owner}"
                 raise Corrupt(f"{where} are all damaged: {ADVICE}", where=where)
@@ -119,7 +134,8 @@ class SnapshotLog:
             file.seek(0)
             file.truncate()
         take = len if file is None else file.write
-        await read_parts(self._objects, self.name, head.owner.name, head.snapshot, take)
+        name, named = head.owner.name, _id_of(head.owner, head.snapshot)
+        await read_parts(self._objects, self.name, name, head.snapshot, take, named=named)
         if file is not None:
             file.seek(0)
 

@@ -72,10 +72,12 @@ async def read_parts(
     replica: str,
     snapshot: Snapshot,
     take: Callable[[Buffer], object],
+    *,
+    named: SnapshotId | None = None,
 ) -> None:
     """Pass a snapshot's parts to ``take``. Raises: Corrupt: one is missing or wrong."""
     names, digest = snapshots.part_names(replica, snapshot), Checksum()
-    where = f"log {log!r}: {SnapshotId(replica=replica, seq=snapshot.seq)}"
+    where = f"log {log!r}: {named or SnapshotId(replica=replica, seq=snapshot.seq)}"
     try:
         for first in range(0, len(names), PARTS_AT_ONCE):
             for data in await together(objects.get, names[first : first + PARTS_AT_ONCE]):
