@@ -124,6 +124,7 @@ class PartitionInfo:
         leader: The name of the node that leads its log, or "" if none does at the moment.
         leader_epoch: Grows with each change of leader, and when the topic is deleted and recreated.
         first_epoch: Lower epochs are those of deleted topics of this name.
+        is_restored: Whether it was created in the log of a restored channel.
     """
 
     index: int
@@ -131,6 +132,7 @@ class PartitionInfo:
     leader: str
     leader_epoch: int
     first_epoch: int = 0
+    is_restored: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -437,6 +439,10 @@ class Partition(Protocol):
 
     async def start_offset(self) -> int:
         """Return the log start offset, which is the first offset that is retained."""
+
+    @property
+    def restored_end(self) -> int:
+        """The end of the messages that were restored into it from a deleted topic, or 0 [C773]."""
 
     def end_of_epoch(self, leader_epoch: int) -> int | None:
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""

@@ -35,6 +35,7 @@ class MemoryPartition:
     epochs: LeaderEpochs = field(default_factory=LeaderEpochs)
     batches: list[StoredBatch] = field(default_factory=list)
     start: int = 0
+    restored_end: int = 0
     rules: BatchRules = field(default_factory=BatchRules)
     bells: list[Any] = field(default_factory=list)
     results: dict[Any, int] = field(default_factory=dict)

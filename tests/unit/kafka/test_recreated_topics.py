@@ -1,6 +1,6 @@
 """Consumers that outlive their topic do not commit its offsets to a new topic of that name.
 
-And the server names no leader epoch that it would then refuse [C643, C771].
+And the server names no leader epoch that it would then refuse [C643, C771, C773].
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import asyncio
 
 import pytest
 from tests.unit.backup.kit import back_up, restored
+from tests.unit.backup.test_parts import bring_back, serving
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.test_fetch import fetch
 
@@ -64,6 +65,13 @@ async def end_of(client, epoch):
     return answer.topics[0].partitions[0]
 
 
+async def stored(client, group):
+    topics = [groups_api.OffsetFetchTopic(name="t", partition_indexes=[0])]
+    answer = await client.ask(groups_api.OffsetFetchRequest(group_id=group, topics=topics), 7)
+    [one] = answer.topics[0].partitions
+    return one.committed_offset, one.committed_leader_epoch
+
+
 async def named_epochs(client):
     """Return the epochs in all responses that have one."""
     batches = b"".join((await fetch(client, [0]))[0].records)
@@ -107,19 +115,13 @@ async def test_a_consumer_of_the_deleted_topic_continues_at_offset_0():
 
 @on_virtual_time
 async def test_a_stored_offset_comes_without_the_epoch_of_the_deleted_topic():
-    async def stored():
-        topics = [groups_api.OffsetFetchTopic(name="t", partition_indexes=[0])]
-        answer = await client.ask(groups_api.OffsetFetchRequest(group_id="tool", topics=topics), 7)
-        [one] = answer.topics[0].partitions
-        return one.committed_offset, one.committed_leader_epoch
-
     async with a_service() as service:
         old_epoch = await a_topic(client := service.connect())
         await service.context.topics.delete("t")
         new_epoch = await a_topic(client)
         for epoch, named in ((old_epoch, new_epoch), (new_epoch, new_epoch), (-1, -1)):
             assert await commit(client, 1, epoch) == Error.NONE
-            assert await stored() == (1, named)
+            assert await stored(client, "tool") == (1, named)
 
 
 @pytest.mark.deep
@@ -144,3 +146,27 @@ async def test_every_named_epoch_can_be_committed_after_a_restore(tmp_path):
                 assert await commit(client, 1, epoch, *who) == Error.NONE
                 assert (await end_of(client, epoch)).end_offset == 1
             assert await commit(client, 1, old_epoch, *who) == Error.UNKNOWN_TOPIC_OR_PARTITION
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("no_threads")
+@pytest.mark.parametrize("has_successor", [False, True])
+@on_virtual_time
+async def test_an_old_position_does_not_replace_the_offset_in_a_restored_topic(has_successor):
+    async with serving() as (here, service):
+        who = await a_member(client := service.connect())
+        old_epoch = await a_topic(client)
+        await client.produce("t", batch(b"second"))
+        assert await commit(client, 1, old_epoch, *who) == Error.NONE
+        await here.back_up()
+        await service.context.topics.delete("t")
+        if has_successor:
+            old_epoch = await a_topic(client)
+            await service.context.topics.delete("t")
+        await bring_back(here, service, "t")
+        assert await commit(client, 50, old_epoch, *who) == Error.NONE
+        assert await stored(client, "g") == (1, -1)
+        assert (await end_of(client, old_epoch)).end_offset == (0 if has_successor else 2)
+        for epoch in await named_epochs(client):
+            assert await commit(client, 2, epoch, *who) == Error.NONE
+            assert await stored(client, "g") == (2, epoch)

@@ -135,7 +135,11 @@ class ChannelRestore:
         async with new_log(self._env, wanted, mode, fold.next_seq) as log:
             await self._copy_messages(log, fold, vcid, decided)
             originals = await self._originals(vcid)
-            await save_fork(log, fold, wanted.term, is_loss=False, originals=originals)
+            last = (await self._records.load(VCHANNELS.key(topic.name))).record
+            await save_fork(
+                log, fold, wanted.term, is_loss=False, originals=originals,
+                follows_other=last is not None and last.vcid not in originals[vcid],
+            )  # fmt: skip
             await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
             groups = await self._restore_groups(homes, fold, vcid, decided)
             finish = FinishRestore(

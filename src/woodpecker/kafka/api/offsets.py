@@ -136,7 +136,9 @@ async def _epoch_end(
         partition = await open_partition(context, Action.READ_OFFSETS, topic, asked.partition)
         if asked.leader_epoch > partition.leader_epoch:
             answer.error_code = Error.UNKNOWN_LEADER_EPOCH
-        elif (end := end_of_deleted(asked.leader_epoch, partition.epochs.first)) is not None:
+        elif end := end_of_deleted(
+            asked.leader_epoch, partition.epochs.first, partition.restored_end
+        ):
             answer.leader_epoch, answer.end_offset = end
         else:
             cut = partition.end_of_epoch(asked.leader_epoch)

@@ -159,6 +159,11 @@ class LedPartition:
         )  # fmt: skip
         self._appender.check_order(self.vcid, records, connection)
 
+    @property
+    def restored_end(self) -> int:
+        """The end of the messages that were restored into it from a deleted topic, or 0 [C773]."""
+        return self._leader.history.restored_end(self.vcid)
+
     def end_of_epoch(self, leader_epoch: int) -> int | None:
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
         term = leader_epoch - self.epochs.base

@@ -17,8 +17,9 @@ _DECODER = Decoder(Fork)
 def encode_fork(fork: Fork) -> bytes:
     """Encode a fork. Equal forks give equal bytes."""
     plain = to_builtins(fork)
-    if not fork.originals:
-        del plain["originals"]
+    for name in ("originals", "follows_other"):
+        if not plain[name]:
+            del plain[name]
     return envelope.encode(KIND, plain, MAX_BYTES)
 
 

@@ -108,7 +108,8 @@ class Restores:
             if before is not None and (before.state is not Life.DELETED or before.vcid >= new.vcid):
                 return before
             is_written, deletion = True, "" if before is None else before.deletion
-            return replace(new, deletion=deletion, epoch=self._placing.epoch_at(before, term))
+            epoch, first = (self._placing.epoch_at(before, one) for one in (term, 0))
+            return replace(new, deletion=deletion, epoch=epoch, first_epoch=first)
 
         stored = await self._catalog.change(new.name, decide)
         if stored.record.state is Life.DELETED:

@@ -35,6 +35,7 @@ class Fork:
         is_loss: whether an operator accepted a loss, as opposed to restoring a backup.
         originals: for each vcid of a restored channel, the vcids that the partition had before,
             each with the seq at which its backup ended.
+        follows_other: whether the last channel under the restored one's name was not its original.
     """
 
     seq: int
@@ -43,6 +44,7 @@ class Fork:
     offsets: dict[int, int]
     is_loss: bool = False
     originals: dict[int, dict[int, int]] = field(default_factory=dict)
+    follows_other: bool = False
 
 
 def term_after_restore(known: Iterable[int], now_us: int) -> int:
@@ -135,6 +137,11 @@ class History:
     def originals_of(self, vcid: int) -> dict[int, int]:
         """Return the earlier vcids of a restored partition, with the ends that were restored."""
         return {old: end for one in self.forks for old, end in one.originals.get(vcid, {}).items()}
+
+    def restored_end(self, vcid: int) -> int:
+        """Return how many offsets a partition has in common with the last one of its name [C773]."""
+        restores = (one for one in self.forks if vcid in one.originals and not one.follows_other)
+        return next((one.offsets.get(vcid, 0) for one in restores), 0)
 
     def end_of_term(self, term: int, vcid: int) -> int | None:
         """Return the offset at which a partition was cut off after ``term``, or None [C131]."""

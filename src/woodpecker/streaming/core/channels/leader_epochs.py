@@ -7,6 +7,9 @@ is the only sign that the position says nothing about the next topic of the same
   group member cannot commit a position with a lower one, unless its offset is 0.
 - [C771] The server never names an epoch below the first one. A consumer that asks where such an
   epoch ended is told that it ended at offset 0.
+- [C773] A channel that is restored under a name that was in use gets a first epoch too. Lower epochs
+  end where its restored messages end. A commit with one is acknowledged and not stored, as if it had
+  come before the deletion. A refusal would block a consumer whose position is still right.
 """
 
 from __future__ import annotations
@@ -73,6 +76,10 @@ def committed_epoch(epoch: int, first: int) -> int:
     return first if is_of_deleted(epoch, first) else epoch
 
 
-def end_of_deleted(epoch: int, first: int) -> tuple[int, int] | None:
-    """Return the epoch and offset at which a deleted partition's consumer continues, or None [C771]."""
-    return (first, 0) if is_of_deleted(epoch, first) else None
+def end_of_deleted(epoch: int, first: int, restored_end: int) -> tuple[int, int] | None:
+    """Return the epoch and offset at which a deleted partition has ended, or None [C771].
+
+    Args:
+        restored_end: the end of the messages that a restore has brought back from it, or 0 [C773].
+    """
+    return (first, restored_end) if is_of_deleted(epoch, first) else None

@@ -26,6 +26,7 @@ async def save_fork(
     *,
     is_loss: bool,
     originals: dict[int, dict[int, int]] | None = None,
+    follows_other: bool = False,
 ) -> Fork:
     """Record that the log continues where ``fold`` ends. Raises: Unavailable, OutcomeUnknown."""
     fork = Fork(
@@ -35,6 +36,7 @@ async def save_fork(
         offsets={vcid: offsets.next for vcid, offsets in fold.offsets.items() if offsets.next},
         is_loss=is_loss,
         originals=originals or {},
+        follows_other=follows_other,
     )
     await put_fork(log, fork)
     return fork

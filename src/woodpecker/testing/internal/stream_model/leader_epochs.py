@@ -1,8 +1,9 @@
-"""A Kafka consumer that outlives its topic, its leaders and restores of the store [C643, C771].
+"""A Kafka consumer that outlives its topic, its leaders and restores of the store [C643, C771, C773].
 
 The consumer acts as those of Java and librdkafka do. It keeps the epoch of its last batch, and asks
-each new leader where that epoch ended. It may commit at any moment. A restore loses nothing here,
-because the part "stream-restores" covers that. Part "stream-epochs".
+each new leader where that epoch ended. It may commit at any moment. A restore of the store loses
+nothing here, because the part "stream-restores" covers that. A topic is not restored from its
+predecessor while the consumer's position is older still. Part "stream-epochs".
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class State(NamedTuple):
         read: how many of these messages the group has read.
         checked: the leader epoch under which the consumer has last checked its position.
         is_stale: whether its position is still the one that it had in a deleted topic.
+        restored_end: how many of its messages are restored, or None for a topic that began empty.
         changes: how many more leaders, recreations and restores there may be.
     """
 
@@ -48,6 +50,7 @@ class State(NamedTuple):
     checked: int = NO_EPOCH
     is_stale: bool = False
     committed: Place = Place()
+    restored_end: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +61,10 @@ class Rules:
     epochs_after: Callable[[int, int], LeaderEpochs] = leader_epochs.epochs_after
     may_commit: Callable[[int, int, int], bool] = leader_epochs.may_commit
     committed_epoch: Callable[[int, int], int] = leader_epochs.committed_epoch
-    end_of_deleted: Callable[[int, int], tuple[int, int] | None] = leader_epochs.end_of_deleted
+    end_of_deleted: Callable[[int, int, int], tuple[int, int] | None] = leader_epochs.end_of_deleted
+    tells_other: bool = True
+    restores_first: bool = True
+    refuses_restored: bool = False
 
 
 RULES = Rules()
@@ -103,17 +109,36 @@ class EpochsModel(Model[State]):
         yield "the log gets a new leader", state._replace(term=state.term + 1)
         restored = state._replace(term=last + 2, epochs=replace(state.epochs, base=0))
         yield "the store is restored or repaired", restored
-        emptied = state._replace(terms=(), read=0, committed=Place(), is_stale=True)
+        emptied = state._replace(
+            terms=(), read=0, committed=Place(), is_stale=True, restored_end=None
+        )
         # The new topic may be placed in any log.
         for term in sorted({1, state.term, last + 2}):
             recreated = emptied._replace(term=term, epochs=self.rules.epochs_after(last, term))
             yield f"the topic is created again at term {term}", recreated
+        epochs = self.rules.epochs_after(last, last + 2)
+        epochs = epochs if self.rules.restores_first else replace(epochs, first=0)
+        other = emptied._replace(term=last + 2, epochs=epochs, terms=(1,), restored_end=0)
+        if not self.rules.tells_other:
+            other = other._replace(restored_end=1)
+        yield "the topic is deleted, and an earlier one is restored", other
+        for kept in () if state.is_stale else range(len(state.terms) + 1):
+            restored = emptied._replace(
+                term=last + 2, epochs=epochs, terms=state.terms[:kept], read=min(state.read, kept),
+                restored_end=kept,
+            )  # fmt: skip
+            yield f"the topic is deleted, and {kept} messages are restored", restored
 
     def _commits(self, state: State) -> _Moves:
         position, first = state.position, state.epochs.first
         if self.rules.may_commit(position.offset, position.epoch, first):
             yield "the consumer commits", state._replace(committed=position)
-        elif not (state.is_stale and position.offset):
+        elif state.restored_end is not None and not self.rules.refuses_restored:
+            if not state.is_stale:
+                raise Broken(
+                    f"the commit of {position} is dropped, although it is new", move="commit"
+                )
+        elif not state.is_stale or position.offset <= (state.restored_end or 0):
             raise Broken(
                 f"the commit of {position} is refused, although it is right", move="commit"
             )
@@ -126,7 +151,8 @@ class EpochsModel(Model[State]):
 
     def _checked(self, state: State, leader_epoch: int) -> State:
         offset, epoch = state.position
-        end = self.rules.end_of_deleted(epoch, state.epochs.first) or (epoch, len(state.terms))
+        ended = self.rules.end_of_deleted(epoch, state.epochs.first, state.restored_end or 0)
+        end = ended or (epoch, len(state.terms))
         if epoch != NO_EPOCH and end[1] < offset:
             state = state._replace(position=Place(end[1], end[0]), is_stale=False)
         return state._replace(checked=leader_epoch)
@@ -155,6 +181,9 @@ LEADER_EPOCHS = cases.Part(
             epoch_of=lambda epochs, term: epochs.base + term,
         ),
         _mutant("a deleted topic's epoch ends at the new end", end_of_deleted=lambda *_: None),
+        _mutant("a restored topic has no first epoch", restores_first=False),
+        _mutant("any restored topic continues the last one", tells_other=False),
+        _mutant("a restored topic refuses old positions", refuses_restored=True),
         _mutant("a stored offset keeps any epoch", committed_epoch=lambda epoch, _: epoch),
         _mutant(
             "a stored offset loses its epoch",
