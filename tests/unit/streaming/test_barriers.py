@@ -245,3 +245,26 @@ def test_concurrent_barriers_share_their_writes():
     # The time is virtual, and counts round trips to a bucket whose PUTs take 100 ms.
     costs = run_model(partial(barrier_costs, callers=64, each=10))
     assert costs.barriers_s >= 40 and costs.puts < 5, costs
+
+
+@on_virtual_time
+async def test_a_single_name_is_not_taken_for_a_list_of_letters():
+    async with service("*") as (ann, _, _):
+        await ann.create_channel("rows")
+        assert [*await ann.broadcast("rows", b"x")] == ["rows"]
+
+
+@on_virtual_time
+async def test_the_error_of_apply_says_where_its_list_begins():
+    def apply(messages):
+        raise KeyError(messages.pop().payload)
+
+    async with service("*") as (ann, _, _):
+        rows = await ann.create_channel("rows", partitions=3)
+        async with rows.partition(2).producer() as producer:
+            position = await producer.send(b"row")
+        with pytest.raises(KeyError) as raised:
+            await rows.replica(apply)
+        [note] = raised.value.__notes__
+        assert "in partition 2 at" in note
+        assert wp.Position.from_string(note.split()[-1]) == position

@@ -36,7 +36,7 @@ async def send_broadcast(
     needed_s = min(max(GENERATED_KEY_S, 2 * env.timeout_ms // 1000), REMEMBER_MAX_S)
     request = Broadcast(
         key=env.runtime.token() if key is None else key,
-        targets=tuple(names),
+        targets=(names,) if isinstance(names, str) else tuple(names),
         payload=payload,
         type=type,
         resources=tuple(resources),

@@ -42,8 +42,9 @@ class PartitionId:
         """Explain that a position with this origin is not one of the partition with that name."""
         return (
             f"that position does not belong to {name!r}, but to another partition (number "
-            f"{self.number} of its channel), perhaps of a deleted channel with the same name: give "
-            "a position of this partition, or discard what you have read and start at 'earliest'"
+            f"{self.number} of its channel), perhaps of another channel or of a deleted one with "
+            "the same name: give a position of this partition, or discard what you have read and "
+            "start at 'earliest'"
         )
 
 

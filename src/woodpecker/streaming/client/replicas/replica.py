@@ -322,7 +322,7 @@ class ChannelReplica(BaseReplica):
             if count := len(step.messages):
                 async with self._state_lock:
                     self._is_torn = True
-                    await self._functions.apply_all((step.messages,))
+                    await self._apply(step.messages)
                     self._is_torn = False
                 self._count += count
                 self._changed_at.update(step.moves)
@@ -330,6 +330,18 @@ class ChannelReplica(BaseReplica):
                     self._start_saving(partial(self._save_if_due, every))
             reader.finish(step)
             self._wake()
+
+    async def _apply(self, messages: list[Message]) -> None:
+        # The function may change its list.
+        first, count = messages[0], len(messages)
+        try:
+            await self._functions.apply_all((messages,))
+        except Exception as error:
+            error.add_note(
+                f"{self!r} was applying a list of {count}, which begins in partition "
+                f"{first.position.partition} at position {first.position.to_string()}"
+            )
+            raise
 
     async def _stop_reading(self) -> None:
         reader, self._reader, self._fresh_ms = self._reader, None, -math.inf
