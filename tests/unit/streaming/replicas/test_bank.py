@@ -7,15 +7,19 @@ import itertools
 import json
 import random
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from tests.seeds import seeds
+from tests.unit.backup.place_kit import Site
+from tests.unit.backup.test_parts import bring_back
 from tests.unit.streaming.replicas.kit import Bank
 from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
 from woodpecker.app.replica_checks import verify_replicas
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.testing.sim.fleet import Fleet
 
 UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)
 
@@ -118,44 +122,74 @@ class Day:
             await self.pause(12)
             self.restart_replica(self.chance.choice(["left", "right"]))
 
+    async def open(self):
+        """Start the writers and the replicas."""
+        rows = self.rows = await self.cluster.client.open_channel("rows")
+        for name in ("left", "right"):
+            self.restart_replica(name)
+        transfers = (self.within_shard, self.within_shard, self.between_shards)
+        work = [
+            *(self.repeat(one, rows) for one in transfers),
+            self.by_key(rows),
+            self.kill_replicas(),
+        ]
+        self.tasks = [asyncio.ensure_future(one) for one in work]
 
+    async def stop_writers(self):
+        for task in self.tasks:
+            assert not task.done(), task.exception()
+        await cancel_and_wait(*self.tasks)
+
+    async def split(self):
+        part = self.rows.partition(1)
+        holder = self.cluster.client.environment.routing.holder(part.pchannel, part.vcid)
+        await self.cluster.split(holder, n1=[part.vcid])
+
+    async def grow(self):
+        await self.cluster.client.alter_channel("rows", partitions=2 * self.rows.partitions)
+
+    async def restore(self, store):
+        """Back up amid the transfers, and later go back to that backup."""
+        site, kept = Site(store.environment.runtime, store, None), set(self.acknowledged)
+        await site.back_up()
+        await self.pause(6)
+        await self.stop_writers()
+        while self.machines:
+            self.machines.popitem()[1].kill()
+        await self.cluster.client.delete_channel("rows")
+        await store.delete_log("saved")
+        await bring_back(site, SimpleNamespace(native=self.cluster.client), "rows", logs=["saved"])
+        self.acknowledged = kept
+        await self.open()
+
+
+@pytest.mark.parametrize("mode", ["object", "quorum"])
 @pytest.mark.parametrize("seed", seeds(2, slow=10))
-def test_every_query_finds_the_whole_sum(seed):
+def test_every_query_finds_the_whole_sum(seed, mode):
     async def scenario(cluster):
-        day, client = Day(cluster, seed), cluster.client
-        rows = await client.create_channel("rows", partitions=2)
+        day, client, town = Day(cluster, seed), cluster.client, cluster.town
+        if mode == "quorum":
+            journals = Fleet(town, random.Random(seed), town.plan.weathers)
+            journals.start(3, "j")
+            await journals.wait_up()
+        await client.create_channel("rows", partitions=2, mode=mode)
         await cluster.grow()
         async with cluster.store() as store:
-            saved = await store.create_log("saved")
-            for name in ("left", "right"):
-                day.restart_replica(name)
-            transfers = (day.within_shard, day.within_shard, day.between_shards)
-            work = [
-                *(day.repeat(one, rows) for one in transfers),
-                day.by_key(rows),
-                day.kill_replicas(),
-            ]
-            tasks = [asyncio.ensure_future(one) for one in work]
-            faults = [
-                day.kill_member,
-                day.kill_member,
-                lambda: cluster.split(rows.partition(1).pchannel, n1=[rows.partition(1).vcid]),
-                lambda: client.alter_channel("rows", partitions=2 * rows.partitions),
-                lambda: client.alter_channel("rows", partitions=2 * rows.partitions),
-            ]
+            await store.create_log("saved")
+            await day.open()
+            faults = [day.kill_member, day.kill_member, day.split, day.grow, day.grow]
+            faults.append(lambda: day.restore(store))
             for fault in day.chance.sample(faults, len(faults)):
                 await day.pause(6)
                 await fault()
             await asyncio.sleep(5)
-            for task in tasks:
-                assert not task.done(), task.exception()
-            await cancel_and_wait(*tasks)
+            await day.stop_writers()
             for error in day.errors:
                 raise error
-            await verify_replicas(saved)
-            async with rows.replica((bank := Bank()).apply, load=bank.load, snapshots=saved):
+            await verify_replicas(saved := await store.open_log("saved"))
+            async with day.rows.replica((bank := Bank()).apply, load=bank.load, snapshots=saved):
                 day.check(bank, day.acknowledged)
             assert day.queries > 10 and bank.loads
-            assert (await rows.count()).messages < len(bank.applied)
+            assert (await day.rows.count()).messages < len(bank.applied)
 
     run_cluster(scenario, seed=seed)
