@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("no_threads")
 LOST = ["lost"] * 60
 
 
-@pytest.mark.parametrize("how", ["wait_for", "catch_up"])
+@pytest.mark.parametrize("how", ["send", "broadcast", "catch_up"])
 @on_virtual_time
 async def test_a_replica_that_has_not_noticed_the_restore_misses_no_write(how, tmp_path):
     async with (
@@ -33,11 +33,14 @@ async def test_a_replica_that_has_not_noticed_the_restore_misses_no_write(how, t
             await write_round(db, "last")
             await asyncio.sleep(1)
         async with restored(store, tmp_path) as copy, served(copy, address) as db, replica:
-            position = await send(db.rows.partition(0), "c0")
+            if how == "broadcast":
+                (position,) = (await db.client.broadcast(["rows:0"], b"c0")).values()
+            else:
+                position = await send(db.rows.partition(0), "c0")
             assert position < replica.positions[0]
             asyncio.get_running_loop().call_later(20, state.running.set)
             try:
-                await (replica.wait_for(position) if how == "wait_for" else replica.catch_up())
+                await (replica.catch_up() if how == "catch_up" else replica.wait_for(position))
                 assert sorted(state.seen) == ["a0", "a1", "b0", "b1", "c0"]
             finally:
                 state.running.set()

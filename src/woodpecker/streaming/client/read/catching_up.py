@@ -56,7 +56,10 @@ def may_be_cut_off(place: Position, point: Position) -> bool:
 
     The restored log uses seqs again, so only the leader can tell whether the place counts.
     """
-    return place > Position(0) and point.term - place.term >= LEAST_TERM_JUMP
+    if place == Position(0):
+        return False
+    # The position of a broadcast has no term, but ticks never decrease within one history.
+    return point.term - place.term >= LEAST_TERM_JUMP if point.term else point.tick > place.tick
 
 
 class Reached:
