@@ -270,6 +270,10 @@ class Snapshots:
         try:
             await self._channel.check(places)
         except OutOfRange as error:
+            # Another replica may have saved and trimmed during the upload.
+            later = (await self.survey(earlier=found)).newest
+            if later is not None and not channel_snapshots.covers(places, later.places):
+                return None
             text = f"{self.owner} cannot save its state: {without_advice(error)}"
             raise OutOfRange(text, earliest=error.earliest) from error
         while True:
