@@ -19,6 +19,7 @@ MODULES = [
     "tests.faults.upgrades.joins",
     "tests.faults.splits",
     "tests.faults.joins",
+    "tests.faults.bank",
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",
