@@ -56,7 +56,7 @@ class UsersWithTls(Feature):
     def provision(self, day):
         add = partial(self.add_user, day)
         day.user = add("shop", "--read", "shop.*", "--write", "shop.*", "--manage", "shop.*")
-        self._reader = add("reader")
+        day.reader = add("reader")
         self._outsider = add("outsider", "--read", "hr.*", "--write", "hr.*", "--manage", "hr.*")
 
     def configure(self, day):
@@ -69,9 +69,9 @@ class UsersWithTls(Feature):
             assert day.service.url(server).startswith("https://")
             assert b"woodpecker_" in day.service.page(server, "/metrics")
         login = replace(day.operator, key=f"reader:{PASSWORD}")
-        assert KafkaClient(day.service, login, "SCRAM-SHA-512").topics() == [TOPIC]
-        reader = day.client_of(self._reader)
-        assert reader.topics() == [TOPIC]
+        assert KafkaClient(day.service, login, "SCRAM-SHA-512").topics() == [TOPIC, *day.others]
+        reader = day.client_of(day.reader)
+        assert reader.topics() == [TOPIC, *day.others]
         day.assert_topic_is_whole(reader)
         with refused(Reason.DENIED):
             reader.produce(TOPIC, [("intruder", "must not be written")])
@@ -150,8 +150,9 @@ class Quota(Feature):
     RATE, READ_RATE = 10_000, 100_000
 
     def provision(self, day):
-        # Each partition counts as a channel, so the topic and its neighbour just fit.
-        limits = f"--rate={self.RATE}B/s", f"--channels={day.topic.partitions + 1}"
+        # Each partition counts as a channel, so the day's channels just fit.
+        channels = day.topic.partitions + 1 + sum(day.others.values())
+        limits = f"--rate={self.RATE}B/s", f"--channels={channels}"
         limits += f"--read-rate={self.READ_RATE}B/s", f"--modes={day.topic.mode or 'none'}"
         day.shell.run("quota", "set", "shop.*", *limits)
 

@@ -79,7 +79,7 @@ def start(day):
 
 
 def create(day):
-    assert day.client.topics() == []
+    assert day.client.topics() == [*day.others]
     day.client.create(TOPIC, day.topic)
     day.client.create(NEIGHBOUR, Topic())
     with refused(Reason.EXISTS):
@@ -183,7 +183,7 @@ def delete(day):
         day.client.delete(TOPIC)
     day.shell.run("channel", "alter", TOPIC, "--no-protected")
     day.client.delete(TOPIC)
-    assert day.client.topics() == [NEIGHBOUR]
+    assert day.client.topics() == [NEIGHBOUR, *day.others]
     with refused(Reason.NOT_FOUND):
         day.client.consume(TOPIC)
 
@@ -236,6 +236,8 @@ class Day:
         self.topic, self.store = features["topic"], features["store"]
         self.backups = features["backup"]
         self.user = self.operator = Login()
+        self.reader = None  # a login that may only read, if there are users
+        self.others = {}  # the channels that features check themselves, with their partitions
         self.service = None
         self.is_restored = False
         self.keys = KEYS
@@ -298,7 +300,7 @@ class Day:
         assert by_key(client.consume(name)) == by_key(self.sent[name])
 
     def check_messages_and_lags(self):
-        assert self.client.topics() == [TOPIC, NEIGHBOUR]
+        assert self.client.topics() == [TOPIC, NEIGHBOUR, *self.others]
         for name in self.sent:
             self.assert_topic_is_whole(self.client, name)
         for position in self.positions:
@@ -306,6 +308,8 @@ class Day:
 
     def check_what_the_operator_sees(self):
         for found in self.shell.json("channel", "list", "--sizes"):
+            if found["name"] in self.others:
+                continue
             sent = self.sent[found["name"]]
             expected = len(sent), sum(len(payload) for _, payload in sent)
             # The command counts for a limited time, and says so if that was too short.

@@ -26,9 +26,9 @@ def mirror_to_a_standby(day):
     shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once", *modes)
     shell.run("mirror", "promote", "shop.*", "--watch=0s")
     reverted = shell.json("mirror", "revert", "shop.*")["topics"]
-    assert [one["action"] for one in reverted] == ["revert", "revert"]
+    assert [one["action"] for one in reverted] == ["revert"] * (2 + len(day.others))
     promoted = shell.json("mirror", "promote", "shop.*", "--watch=0s")["topics"]
-    assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR]
+    assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR, *day.others]
     for name in day.sent:
         day.assert_topic_is_whole(shell, name)
     assert shell.describe(TOPIC) == (day.topic.partitions, day.topic.retention_s)
