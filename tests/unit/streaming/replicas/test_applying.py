@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
+from tests.unit.kafka.service_kit import a_service
 from tests.unit.streaming import test_colon_names
 from tests.unit.streaming.replicas.kit import Pausing, Rows, database, send, write_round
 from tests.unit.streaming.split_kit import run_cluster
@@ -23,6 +24,8 @@ from woodpecker.streaming.core.access.users import make_grant
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Refuse
 from woodpecker.streaming.node import unary_requests
+from woodpecker.streaming.node.read import starts
+from woodpecker.streaming.node.read.locating import channel_seq_at
 from woodpecker.streaming.requests import ResumeBroadcast
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -397,3 +400,21 @@ def test_the_blocking_replica_saves_to_a_log_of_another_client(tmp_path):
         with pytest.raises(wp.InvalidRequest, match=r"blocking\.connect"):
             Rows().of(rows, "saved")
     assert all(name.startswith("woodpecker-replica") for name in threads)
+
+
+@on_virtual_time
+async def test_a_start_without_a_snapshot_does_not_search_the_log(monkeypatch):
+    searches, applied = [], []
+
+    async def search(*arguments):
+        searches.append(arguments)
+        return await channel_seq_at(*arguments)
+
+    monkeypatch.setattr(starts, "channel_seq_at", search)
+    async with a_service() as service:
+        rows = await service.native.create_channel("rows")
+        async with rows.producer() as producer:
+            await producer.send(b"row")
+        async with rows.replica(applied.extend):
+            assert [one.payload for one in applied] == [b"row"]
+    assert not searches

@@ -394,7 +394,7 @@ class ChannelReplica(BaseReplica):
         if gap is None:
             # This comes first, because whoever trims has listed a snapshot before.
             try:
-                await self._leaders.check(())
+                await self._leaders.check((), points)
             except OutOfRange as error:
                 gap = error
         if self._snapshots is None:

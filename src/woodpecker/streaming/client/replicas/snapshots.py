@@ -91,15 +91,17 @@ class ChannelCheck:
         self.layout = layout
         self._read_points = read_points
 
-    async def check(self, places: Sequence[Place]) -> None:
+    async def check(self, places: Sequence[Place], points: Sequence[ReadPoint] = ()) -> None:
         """Raise OutOfRange unless the channel has all that is in a state, or all that follows it.
 
+        Args:
+            points: read points that were taken after the state was found, if the caller has any.
         Raises: InvalidRequest: a leader is too old. Unavailable, NotFound.
         """
         layout = self.layout
         if len(places) > len(layout.partitions):
             layout.doubt()
-        points = await self._read_points()
+        points = points or await self._read_points()
         if len(places) > len(points):
             raise OutOfRange(
                 f"it has {len(places)} partitions, and the channel was restored with {len(points)}"

@@ -25,6 +25,7 @@ from woodpecker.streaming.node.serving import Serving
 # These forms ask for the first position that still exists, so a trim is no error for them.
 FROM_FIRST_KEPT = (StartForm.EARLIEST, StartForm.TICK, StartForm.TIME)
 _BY_SEARCH = (*FROM_FIRST_KEPT, StartForm.LATEST)
+FIRST_TICK = 1  # no entry has a lower one
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -214,6 +215,9 @@ async def _position_of(place: Serving, vcid: int, start: Start) -> Position:
             return Position(start.value, start.index, low=start.low).after()
         case StartForm.TICK | StartForm.TIME:
             await apply_age(place, vcid)
+            # A replica begins there, and the search would take several reads of the bucket.
+            if start.value <= FIRST_TICK:
+                return Position(0)
             acked = place.sequencer.acked
             seq = await channel_seq_at(place, vcid, start.value)
             # Nothing here is that recent, but a newer leader may have such messages.
