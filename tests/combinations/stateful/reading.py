@@ -135,7 +135,9 @@ async def check_replica(trial, handle):
     except wp.OutOfRange as error:
         require(any(one.start for one in partitions), "a replica reports a gap too many", error)
     else:
-        require_rows(rows, trial.reference.readable(), "a replica")
+        # A barrier is applied once, as its copy in the first partition.
+        once = [one for one in trial.reference.readable() if not (one.is_barrier and one.partition)]
+        require_rows(rows, once, "a replica")
         removed = [one for part in partitions for one in part.entries[: part.start]]
         missed = [one for one in removed if one.state == COMMITTED]
         missed = [one for one in missed if not one.may_have_gone_by_compaction]
