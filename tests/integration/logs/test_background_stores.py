@@ -21,6 +21,7 @@ from woodpecker.client.import_file import import_log
 from woodpecker.client.sealing import first_to_seal, seal_log
 from woodpecker.client.verify import verify_log
 from woodpecker.client.written_index import WrittenIndex
+from woodpecker.codec import notes
 from woodpecker.core.retention import has_unsealed
 from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt
@@ -264,7 +265,9 @@ async def test_workers_killed_again_and_again_lose_nothing(tmp_path: Path) -> No
         await BackgroundWorker(env).run_once()
         objects = env.places.objects("")
         left = {info.key async for page in objects.list(log.log_id) for info in page}
-        assert left == {s.sealed.key async for s in env.segments(manifest) if s.sealed is not None}
+        kept = {s.sealed.key async for s in env.segments(manifest) if s.sealed is not None}
+        # Only a fast machine appends enough for the trims to drop a segment, which leaves a note.
+        assert left == kept | ({notes.anchor(manifest)} if manifest.anchor.first_segment else set())
 
 
 async def _start(stack: AsyncExitStack, store: Path) -> asyncio.subprocess.Process:
