@@ -4,6 +4,7 @@ librdkafka takes the success of a later batch for that of the first, and never s
 """
 
 import pytest
+from msgspec.structs import replace
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition
 
 from woodpecker.kafka.ports import Connection, KafkaRefusal
@@ -48,3 +49,15 @@ async def test_a_session_begins_with_the_oldest_batch(bursts):
         connection = Connection()
         for sequences, expected in bursts:
             assert await answers(partition, connection, *sequences) == expected
+
+
+@on_virtual_time
+async def test_no_batch_waits_for_one_that_was_refused_for_good():
+    async with one_partition() as (_, _, partition):
+        connection = Connection()
+        too_new = replace(new_batch(b"v", producer=7, sequence=8), newest_ms=1 << 60)
+        for reason in (RETRY, Error.INVALID_TIMESTAMP):
+            with pytest.raises(KafkaRefusal) as refused:
+                await partition.produce(too_new, connection)
+            assert refused.value.reason is reason
+        assert [await answers(partition, connection, 9) for _ in range(2)] == [[RETRY], [0]]

@@ -304,9 +304,14 @@ class BatchAppender:
 
 def _hold_back(connection: Connection, vcid: int, records: Records, refusal: Refusal) -> None:
     """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
-    if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
+    if records.producer < 0:
         return
     key = vcid, records.producer
+    if refused(refusal).reason not in RETRIABLE:
+        # It will not come again, so the later batches must stop waiting for it.
+        if connection.refused.get(key) == (records.epoch, records.sequence):
+            del connection.refused[key]
+        return
     epoch, sequence = connection.refused.get(key, (-inf, 0))
     is_older = epoch == records.epoch and comes_after(sequence, records.sequence)
     if epoch < records.epoch or is_older:
