@@ -168,3 +168,12 @@ async def test_the_first_partition_is_not_deleted_by_itself():
             await admin.delete_channel("db:0")
         with pytest.raises(NotFound):
             await admin.broadcast(["db:1:0"], b"x", key="k")
+
+
+@on_virtual_time
+async def test_a_refusal_for_one_partition_also_advises_a_grant_on_all():
+    async with service("other") as (ann, _, access):
+        await access.add_key("ann", grants=[users.make_grant("read", "db")], with_key=False)
+        await asyncio.sleep(60)
+        with pytest.raises(InvalidRequest, match=r"grant ann write db:1`, or for `db` to cover"):
+            await send(await ann.open_channel("db:1"))

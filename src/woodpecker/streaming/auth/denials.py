@@ -42,4 +42,9 @@ def _advice(holder: str, right: Right, name: str) -> str:
             words.append(check_name(name, "channel"))
         except InvalidRequest:
             return f"ask for a grant to {right} a prefix of that name"
-    return f"ask for `{shlex.join(words)}`"
+    advice = f"ask for `{shlex.join(words)}`"
+    # A grant on one partition would fail again with the next key, which goes to another.
+    topic, _, number = name.rpartition(":")
+    if topic and number.isdigit():
+        advice += f", or for `{shlex.quote(topic)}` to cover all partitions of that channel"
+    return advice
