@@ -15,6 +15,7 @@ from tests.docs import pages
 from tests.kafka.conftest import pip_installed
 
 import woodpecker as wp
+from woodpecker.testing.servers.certificates import make_certificates
 
 PAGE = "docs/guides/database.md"
 DATA = "mlxtend==0.25.0"
@@ -86,6 +87,18 @@ def test_the_example_as_the_user_of_the_guide(clone):
     clone.run(f"exec 2>&1\n{ADD_USER}")
     clone.serve(START, lambda line: line.startswith("ready: "))
     clone.env["WOODPECKER_KEY_FILE"] = "search.key"
+    check_the_output(clone.run(BY_ADDRESS))
+
+
+@pytest.mark.slow
+def test_the_example_against_a_server_with_tls(clone):
+    made = make_certificates(clone.directory / "tls")
+    clone.env["WOODPECKER_TLS_CA"] = str(made.ca_file)
+    clone.env["WOODPECKER_TLS_CERT"] = str(made.server_certificate_file)
+    clone.env["WOODPECKER_TLS_KEY"] = str(made.server_key_file)
+    clone.serve(START, lambda line: line.startswith("ready: "))
+    clone.env["WOODPECKER_TLS_CERT"] = str(made.client_certificate_file)
+    clone.env["WOODPECKER_TLS_KEY"] = str(made.client_key_file)
     check_the_output(clone.run(BY_ADDRESS))
 
 

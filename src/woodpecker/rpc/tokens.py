@@ -153,7 +153,8 @@ def check_private(host: str, *, has_tls: bool) -> None:
     """Refuse to send a token where others could read and use it. Raises: InvalidRequest."""
     if not has_tls and not is_loopback(host):
         raise InvalidRequest(
-            f"a token is sent to {host} only over TLS: give tls_ca (WOODPECKER_TLS_CA)"
+            f"a token is sent to {host} only over TLS: give tls_ca= in Python, or "
+            "WOODPECKER_TLS_CA to a command"
         )
 
 

@@ -47,7 +47,7 @@ def _others_held_back(package: str) -> Iterator[None]:
     """
     usual, loader, is_over = builtins.__import__, threading.get_ident(), threading.Event()
 
-    def wait_and_import(name: str, *args: Any, **kwargs: Any) -> ModuleType:  # noqa: ANN401
+    def wait_and_import(name: str, *args: Any, **kwargs: Any) -> ModuleType:  # noqa: ANN401  passed on
         if name.partition(".")[0] == package and threading.get_ident() != loader:
             is_over.wait(_HOLD_S)
         return usual(name, *args, **kwargs)

@@ -249,7 +249,7 @@ class GrpcDialer:
         if self._credentials is not None:
             return await why_refused(host, int(port), self.access)
         if CUT in cause and await speaks_tls(host, int(port)):
-            return "it speaks TLS: give tls_ca (WOODPECKER_TLS_CA)"
+            return "it speaks TLS: give tls_ca= in Python, or WOODPECKER_TLS_CA to a command"
         return ""
 
     def run(

@@ -19,8 +19,8 @@ from woodpecker.streaming.requests import Request
 
 # For who has reached nobody of the service yet.
 ADVICE = (
-    "; does `woodpecker up` or a coordinator run at that address? One with TLS needs WOODPECKER_TLS_CA "
-    "(tls_ca=), one without TLS takes none"
+    "; does `woodpecker up` or a coordinator run at that address? One with TLS needs tls_ca= in "
+    "Python or WOODPECKER_TLS_CA for a command, and one without TLS takes neither"
 )
 REACH_MS = 3_000
 
