@@ -21,6 +21,7 @@ import hypothesis
 import pytest
 import typer
 
+from woodpecker.host.buffer_pool import BUFFERS, OVERWRITE_VARIABLE
 from woodpecker.host.programs import ProgramMissing
 from woodpecker.runtime.forks import import_grpc
 
@@ -69,6 +70,8 @@ def pytest_configure() -> None:
     os.environ["AWS_METADATA_ENDPOINT"] = "http://127.0.0.1:9"
     for name in ("GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"):
         os.environ[name] = "127.0.0.1:9"
+    # A buffer that is reused too early then shows wrong bytes, here and in the processes of tests.
+    BUFFERS.overwrites, os.environ[OVERWRITE_VARIABLE] = True, "1"
 
 
 @pytest.fixture(scope="session", autouse=True)

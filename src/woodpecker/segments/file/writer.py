@@ -343,7 +343,7 @@ class FileWriter:
     def _take_back(self, block: PackedBlock) -> None:
         """Recycle a written block's buffer. Failed blocks keep theirs, to be packed again."""
         own = block.buffer.obj
-        if isinstance(own, mmap):
+        if type(own) is mmap:
             self._buffers.give(own)
 
     def _why(self, step: Step) -> Callable[[], WoodpeckerError]:
