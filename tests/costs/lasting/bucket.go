@@ -1,8 +1,10 @@
 // A bucket with a cloud's delays. It costs so little CPU time that two cores can measure its client.
-// It keeps objects in memory, and in a temporary file once that is full. It checks no signatures.
+// It keeps objects in memory, and in a temporary file once that is full. It checks an upload's
+// CRC64NVME as S3 does, but no signatures.
 package main
 
 import (
+	"encoding/base64"
 	"encoding/xml"
 	"flag"
 	"fmt"
@@ -20,9 +22,15 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	// The standard library computes this checksum without SIMD, which would take the server's cores.
+	"github.com/minio/crc64nvme"
 )
 
-const pageSize = 256 << 10
+const (
+	pageSize       = 256 << 10
+	checksumHeader = "X-Amz-Checksum-Crc64nvme"
+)
 
 // A part of an object. Without data, it is a whole page at this offset of the file.
 type page struct {
@@ -140,24 +148,38 @@ func store(key string, o *object) {
 	}
 }
 
-func receive(r *http.Request) *object {
+// Returns the body, or nil if it broke off or does not match the request's checksum.
+func receive(w http.ResponseWriter, r *http.Request) *object {
 	o := &object{size: r.ContentLength, users: 1, meta: http.Header{}}
 	for name, values := range r.Header {
 		if strings.HasPrefix(name, "X-Amz-Meta-") {
 			o.meta[name] = values
 		}
 	}
-	for left := o.size; left > 0; left -= pageSize {
+	body, sum, claimed := io.Reader(r.Body), crc64nvme.New(), r.Header.Get(checksumHeader)
+	isChecked, isGood := claimed != "" && r.Method == "PUT", true
+	if isChecked {
+		body = io.TeeReader(body, sum)
+	}
+	for left := o.size; left > 0 && isGood; left -= pageSize {
 		p := newPage(left)
 		o.pages = append(o.pages, p)
-		if p.fill(r.Body) != nil {
-			lock.Lock()
-			defer lock.Unlock()
-			release(o)
-			return nil
+		isGood = p.fill(body) == nil
+	}
+	if isGood && isChecked {
+		if isGood = claimed == base64.StdEncoding.EncodeToString(sum.Sum(nil)); isGood {
+			w.Header().Set(checksumHeader, claimed)
+		} else {
+			fail(w, 400, "BadDigest")
 		}
 	}
-	return o
+	if isGood {
+		return o
+	}
+	lock.Lock()
+	defer lock.Unlock()
+	release(o)
+	return nil
 }
 
 func fail(w http.ResponseWriter, status int, code string) {
@@ -256,7 +278,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 		kind = "DELETE"
 		xml.NewDecoder(r.Body).Decode(&doomed)
 	case kind == "PUT" || kind == "POST":
-		if body, median = receive(r), *putMs; body == nil {
+		if body, median = receive(w, r), *putMs; body == nil {
 			return
 		}
 	}

@@ -27,8 +27,8 @@ def cheap_bucket(*, memory_mb, distance=DISTANT, tls=False, outage=(0, 0)):
     """Yields the URL of a store. ``outage`` is the seconds until one begins, and its length."""
     with TemporaryDirectory() as folder:
         program, address = Path(folder, "bucket"), f"{HOST}:{free_port()}"
-        source = Path(__file__).with_suffix(".go")
-        subprocess.run([GO, "build", "-o", program, source], check=True, timeout=600)
+        build = [GO, "build", "-buildvcs=false", "-o", program, "."]
+        subprocess.run(build, cwd=Path(__file__).parent, check=True, timeout=600)
         flags = {
             "listen": address,
             "memory-mb": memory_mb,
