@@ -25,6 +25,7 @@ CASES = {
     "disk": "--disk --rate 80",
     "flood": "--rate 0 --seconds 300",
     "native": "--rate 0 --seconds 300 --client native",
+    "rows": "--load rows --seconds 60",
     "small": "--rate 0 --seconds 300 --size 200",
     "wide": "--rate 0 --seconds 300 --partitions 1000",
     "quorum": "--rate 0 --seconds 300 --quorum",

@@ -36,14 +36,19 @@ BYTES_FOR_A_LATENCY = 80_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
-    """What one process does. The role ``read`` stops at the topic's end, or after ``seconds``."""
+    """What one process does. The role ``read`` stops at the topic's end, or after ``seconds``.
 
-    role: Literal["produce", "follow", "read"]
+    The role ``append`` writes rows to a plain log in the store at ``address``, which it trims to
+    ``keep_bytes``.
+    """
+
+    role: Literal["produce", "follow", "read", "append"]
     client: str
     address: str
     topic: str
     load: Load
     seconds: float = 0.0
+    keep_bytes: int | None = None
 
 
 @dataclass(kw_only=True)
@@ -52,6 +57,7 @@ class Progress:
 
     seconds: float = 0.0
     records: int = 0  # acknowledged or received
+    written_bytes: int = 0  # to a bucket, by a plain log
     errors: int = 0
     last_error: str = ""
     is_at_end: bool = False

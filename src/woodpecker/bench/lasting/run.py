@@ -14,23 +14,26 @@ from contextlib import (
     suppress,
 )
 from dataclasses import asdict, replace
+from pathlib import Path
 
+from woodpecker.app.streaming import connect
 from woodpecker.bench.append import Say
 from woodpecker.bench.lasting import samples as judged
 from woodpecker.bench.lasting import table
 from woodpecker.bench.lasting.clients import Job, Progress
-from woodpecker.bench.lasting.plan import QUIET, LastingPlan
+from woodpecker.bench.lasting.plan import QUIET, LastingPlan, Load
 from woodpecker.bench.lasting.samples import Sample
-from woodpecker.bench.lasting.servers import Server, apache_kafka, woodpecker
+from woodpecker.bench.lasting.servers import Server, apache_kafka, on_source, woodpecker
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import FAILED, Report, Row
-from woodpecker.bench.target import Target
+from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
 from woodpecker.host.machine import cpu_seconds_of, now
 
 LEAST_ROWS, MOST_ROWS, ROW_S = 6, 180, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
+ROWS_SCRIPT = str(Path(__file__).with_name("rows.py"))
 COLUMNS = (
     "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "unsettled",
     "slowed", "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
@@ -42,12 +45,25 @@ async def run(target: Target, say: Say, *, plan: LastingPlan) -> list[Row]:
 
     If a server or a client fails, the rows until then are kept, and a last one has the error.
     """
-    servers = [(str(one), woodpecker(target, plan, one)) for one in plan.checkouts]
-    servers = servers or [("Woodpecker", woodpecker(target, plan, None))]
+    runs = [(str(one), measure_woodpecker(target, plan, one)) for one in plan.checkouts]
+    runs = runs or [("Woodpecker", measure_woodpecker(target, plan, None))]
     if plan.has_peer:
-        servers.append(("Kafka", apache_kafka(target, plan)))
-    runs = [(name, _start_and_measure(started, plan)) for name, started in servers]
+        runs.append(("a plain log" if plan.load.call else "Kafka", measure_peer(target, plan)))
     return await table.record_in_turn(target, say, runs, COLUMNS)
+
+
+def measure_woodpecker(
+    target: Target, plan: LastingPlan, checkout: Path | None
+) -> AsyncGenerator[Row]:
+    """Yield the rows of one run on the server of this source tree, or of another."""
+    return _start_and_measure(woodpecker(target, plan, checkout), plan)
+
+
+def measure_peer(target: Target, plan: LastingPlan) -> AsyncGenerator[Row]:
+    """Yield the rows of one run on Kafka, or on a plain log if the load is one of rows."""
+    if plan.load.call:
+        return _measure_plain_log(target, plan)
+    return _start_and_measure(apache_kafka(target, plan), plan)
 
 
 def lines(found: Report) -> list[str]:
@@ -99,8 +115,11 @@ class _Client:
 
 
 @asynccontextmanager
-async def _client(job: Job) -> AsyncIterator[_Client]:
-    argv = [sys.executable, "-m", Job.__module__, json.dumps(asdict(job))]
+async def _client(job: Job, checkout: Path | None = None) -> AsyncIterator[_Client]:
+    program = [sys.executable, "-m", Job.__module__]
+    if job.load.call and job.role != "read":
+        program = [*on_source(checkout), sys.executable, "-P", ROWS_SCRIPT]
+    argv = [*program, json.dumps(asdict(job))]
     async with running(argv, stdin=asyncio.subprocess.PIPE) as process:
         client = _Client(job, process)
         try:
@@ -117,20 +136,49 @@ async def _start_and_measure(
             yield row
 
 
+async def _measure_plain_log(target: Target, plan: LastingPlan) -> AsyncGenerator[Row]:
+    """Write the rows of all shards to one log, which nobody follows."""
+    async with open_target(target.url) as store:
+        job = Job(
+            role="append", client=plan.client, address=store.url, topic="rows", load=plan.load
+        )
+        async with _client(replace(job, keep_bytes=plan.keep_bytes)) as writer:
+            await writer.has_begun.wait()
+            server = Server(addresses={}, pids=[writer.process.pid], store=store)
+            async for row in _Watch(server, [writer]).run(plan):
+                yield row
+
+
+async def _make_topic(server: Server, plan: LastingPlan, load: Load) -> str:
+    is_limited = plan.keep_bytes is not None and load is plan.load
+    limit = (plan.keep_bytes or 0) // load.partitions if is_limited else None
+    if not plan.load.call:
+        config = {} if limit is None else {"retention.bytes": str(limit)}
+        return await asyncio.to_thread(
+            make_topic, server.addresses["kafka"], config, load.partitions
+        )
+    async with connect(server.addresses["native"]) as service:
+        name = "rows" if load.call else "quiet"
+        await service.create_channel(
+            name, partitions=load.partitions, own_log=load.own_log, retention_bytes=limit
+        )
+    return name
+
+
 async def _measure(server: Server, plan: LastingPlan) -> AsyncGenerator[Row]:
-    limit, jobs = {}, []
-    if plan.keep_bytes is not None:
-        limit["retention.bytes"] = str(plan.keep_bytes // plan.load.partitions)
-    kafka, address = server.addresses["kafka"], server.addresses[plan.client]
-    for load, config in ((QUIET, {}), (plan.load, limit)):
-        topic = await asyncio.to_thread(make_topic, kafka, config, load.partitions)
+    address, jobs = server.addresses[plan.client], []
+    for load in (QUIET, plan.load):
+        topic = await _make_topic(server, plan, load)
         jobs.append(
             Job(role="produce", client=plan.client, address=address, topic=topic, load=load)
         )
     quiet, busy = jobs
     async with AsyncExitStack() as stack:
         followers = [replace(job, role="follow") for job in jobs if not job.load.connections]
-        clients = [await stack.enter_async_context(_client(job)) for job in (*followers, *jobs)]
+        clients = [
+            await stack.enter_async_context(_client(job, server.checkout))
+            for job in (*followers, *jobs)
+        ]
         for producer in clients[len(followers) :]:
             await producer.has_begun.wait()
         async for row in _Watch(server, clients).run(plan):
@@ -194,11 +242,15 @@ class _Watch:
         counts = await asyncio.to_thread(self._server.counts)
         for client in self._clients:
             client.check()
-        quiet_follower, timed, *_, producer = self._clients
-        if producer.job.load.connections:
-            timed = producer
-        else:
-            counts |= {"acknowledged": producer.done_bytes, "followed": timed.done_bytes}
+        producer = self._clients[-1]
+        followers = {one.job.load: one for one in self._clients if one.job.role == "follow"}
+        timed, quiet = followers.get(producer.job.load, producer), followers.get(QUIET)
+        if not producer.job.load.connections:
+            counts["acknowledged"] = producer.done_bytes
+        if timed is not producer:
+            counts["followed"] = timed.done_bytes
+        if producer.progress.written_bytes:
+            counts["written"] = producer.progress.written_bytes
         counts |= {
             producer.job.load.unit: producer.progress.records,
             "errors": sum(one.progress.errors for one in self._clients),
@@ -209,7 +261,7 @@ class _Watch:
             at_s=now() - self._begun,
             counts=counts,
             latencies=timed.take_latencies(),
-            quiet_latencies=quiet_follower.take_latencies(),
+            quiet_latencies=quiet.take_latencies() if quiet else (),
         )
 
 

@@ -38,14 +38,18 @@ PEAKS = {
     "debt_mb": ("debt", 1e6),
     "merge_debt_mb": ("merge_debt", 1e6),
     "unsettled": ("unsettled", 1),
+    "slices": ("slices", 1),
     "slowed": ("slowed", 1),
     "memory_mb": ("memory", 1e6),
+    "peak_memory_mb": ("peak_memory", 1e6),
     "stored_mb": ("stored", 1e6),
 }
 COSTS = {
     "cpu_s_per_gb": ("cpu", 1e9),
     "faults_per_mb": ("faults", 1e6),
+    "written_per_byte": ("written", 1),
     "fetched_per_byte": ("fetched", 1),
+    "log_read_per_byte": ("log_read", 1),
     "writes_and_lists_per_tb": ("writes", 1e12),
     "reads_per_tb": ("reads", 1e12),
     "streamed_uploads_per_tb": ("uploads", 1e12),

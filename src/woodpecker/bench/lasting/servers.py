@@ -27,6 +27,7 @@ from woodpecker.host.machine import (
     family_of,
     now,
     page_faults_of,
+    peak_rss_mb,
     rss_mb,
 )
 from woodpecker.runtime.runtime import SystemRuntime
@@ -39,12 +40,14 @@ METRICS = {
     "debt": "stream_archive_backlog_bytes",
     "merge_debt": "stream_archive_merge_backlog_bytes",
     "unsettled": "stream_archive_unsettled_slices",
+    "slices": "stream_archive_slices",
     "slowed": "stream_slowed_channels",
     "loop_lag": "event_loop_lag_ms_sum",
     "loop_probes": "event_loop_lag_ms_count",
     "archived": "stream_archive_written_bytes_total",
     "written": "store_sent_bytes_total",
     "fetched": "store_received_bytes_total",
+    "log_read": "read_bytes_total",
     "requests": "store_requests_total",
     "sick": 'stream_trouble{kind="member"',
     "epochs": "stream_epoch ",
@@ -67,6 +70,7 @@ class Server:
     pids: Sequence[int]
     store: Target
     http: Sequence[str] = ()
+    checkout: Path | None = None
 
     def counts(self) -> dict[str, float]:
         """Return the sums over all processes. This blocks. Raises: Unavailable."""
@@ -78,6 +82,8 @@ class Server:
             for name, ops in BILLED.items():
                 starts[name] = tuple(f'woodpecker_store_requests_total{{op="{op}"' for op in ops)
         for address in self.http:
+            # A counter has no line while it is zero.
+            found.setdefault("log_read", 0)
             for line in _metrics(address):
                 for name, start in starts.items():
                     if line.startswith(start):
@@ -88,6 +94,7 @@ class Server:
             found["written"] = sum(disk_bytes_of(pid)[0] for pid in pids)
         uses = {"cpu": cpu_seconds_of, "faults": page_faults_of}
         found["memory"] = sum(map(rss_mb, pids)) * 1e6
+        found["peak_memory"] = sum(map(peak_rss_mb, pids)) * 1e6
         return {**found, **{name: sum(map(use, pids)) for name, use in uses.items()}}
 
     async def stored_bytes(self) -> int:
@@ -101,12 +108,17 @@ class Server:
             await objects.close()
 
 
+def on_source(checkout: Path | None) -> list[str]:
+    """Return the words that make the command after them import Woodpecker from a source tree."""
+    return [] if checkout is None else ["env", f"PYTHONPATH={checkout / 'src'}"]
+
+
 @asynccontextmanager
 async def woodpecker(
     target: Target, plan: LastingPlan, checkout: Path | None
 ) -> AsyncIterator[Server]:
     """Run one server, or three members in mode ``quorum``, on a new store below ``target``."""
-    source = [] if checkout is None else ["env", f"PYTHONPATH={checkout / 'src'}"]
+    source = on_source(checkout)
     if plan.slice_bytes is not None:
         settings = f"{os.environ.get(SETTINGS, '')},archive_slice_bytes={plan.slice_bytes}"
         source += ["env", f"{SETTINGS}={settings}"]
@@ -123,7 +135,7 @@ async def woodpecker(
             if plan.is_quorum:
                 flags |= {"advertise": HOST, "name": f"member-{number}"}
                 flags |= {"dir": str(scratch / str(number)), "journal-port": str(free_port())}
-            argv = [*command, "up", *as_arguments(flags), *plan.up_flags]
+            argv = [*plan.wrapper, *command, "up", *as_arguments(flags), *plan.up_flags]
             started = serving(argv, None, scratch / f"up-{number}.log")
             pids.append((await stack.enter_async_context(started)).pid)
         if plan.is_quorum:
@@ -131,7 +143,7 @@ async def woodpecker(
                 await switch.communicate()
             if switch.returncode:
                 raise Unavailable("the cluster did not switch to mode quorum: see the error above")
-        yield Server(addresses=addresses, pids=pids, store=store, http=http)
+        yield Server(addresses=addresses, pids=pids, store=store, http=http, checkout=checkout)
 
 
 @asynccontextmanager
