@@ -75,6 +75,7 @@ class StreamSettings:
     archive_min_age_ms: int = 60_000  # younger messages are copied only to spare a read
     archive_object_bytes: int = 32 * MIB
     archive_slice_bytes: int = 1_000_000_000  # slices are joined up to this size
+    archive_unjoined_slices: int = 50_000  # a log with more slices joins its oldest ones
     archive_built_bytes: int = 16 * MIB  # the limit of a slice that is built in memory
     archive_block_bytes: int = 256 << 10
     # Channels with the same retention get an object of their own if they have this much.
