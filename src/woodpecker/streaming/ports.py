@@ -98,6 +98,13 @@ class ReservingStream(Protocol):
         """Reserve for each large frame, until the receiver asks for the frame after it."""
 
 
+@runtime_checkable
+class PublicStream(Protocol):
+    """A served ``Stream`` that a client in another language may have opened."""
+
+    is_foreign: bool  # True if the client is not Woodpecker's own
+
+
 class Endpoint(Protocol):
     """One address, from a client's side. Opening a stream does not wait for the other side."""
 

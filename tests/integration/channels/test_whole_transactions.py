@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.integration.released_kit import released_env
+from tests.integration.released_kit import ROOT, released_env
 from tests.integration.streaming_kit import up
 from tests.processes import output_of
 from tests.unit.streaming.test_whole_batches import ROWS, lists_of, strictly, write
@@ -26,6 +26,23 @@ assert wp.__version__ == "0.5.0"
 with wp.blocking.streaming.connect(sys.argv[1]) as client:
     batches = client.open_channel("rows").consume_batches(end="tail", credit_bytes=1)
     print([len(batch) for batch in batches])
+"""
+# The example's client without `joins`, and then also with an `instance` like the Python client's.
+OTHER_READER = """
+import runpy, sys
+example = runpy.run_path(sys.argv[1])
+
+class Server(example["Server"]):
+    def make(self, name, /, **fields):
+        fields.get("subscribe", {}).pop("joins", None)
+        fields.get("consume_hello", {}).update(instance=instance)
+        return super().make(name, **fields)
+
+for instance in ("", "a" * 32):
+    server = Server(sys.argv[2])
+    channel = example["create_channel"](server, "rows")
+    owner = example["find_owner"](server, channel.pchannel)
+    print(len(list(example["read"](server, owner, channel.vcid))))
 """
 
 
@@ -72,6 +89,19 @@ async def test_the_largest_transaction_is_one_list_at_the_tail_and_from_the_arch
         while not (await channel._layout.read_point(channel._info)).archived_bytes:
             await asyncio.sleep(0.1)
         await read_in_every_way(server)
+
+
+async def test_a_client_with_grpcs_default_limit_reads_a_larger_transaction(tmp_path):
+    server = up(tmp_path)
+    server.argv += ["--kafka", "off"]
+    async with running(server) as client:
+        channel = await client.create_channel("rows")
+        async with channel.producer() as producer, producer.transaction() as transaction:
+            for first in range(0, 96, 16):
+                await transaction.send_many(LARGE[first : first + 16])
+        example = ROOT / "examples/any_language.py"
+        argv = sys.executable, "-c", OTHER_READER, str(example), server.address
+        assert await output_of(argv) == "96\n96\n"
 
 
 async def test_a_leader_of_the_release_serves_all_but_a_strict_reader(tmp_path):

@@ -20,6 +20,7 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.client.read import consumer
 from woodpecker.streaming.client.read.deliveries import BatchConsumption, ChannelDeliveries
 from woodpecker.streaming.node.read import outgoing_batches
+from woodpecker.streaming.node.read.consume_stream import as_foreign
 from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
 from woodpecker.testing.virtual import on_virtual_time
@@ -181,23 +182,39 @@ def test_a_kafka_batch_beyond_the_bound_is_cut_with_a_warning_or_refused(monkeyp
 
 
 @on_virtual_time
-async def test_a_client_that_does_not_join_gets_one_frame_unless_that_cannot_hold_all(monkeypatch):
+async def test_an_older_python_client_gets_one_frame_unless_that_cannot_hold_all(monkeypatch):
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         await producing.put(b"small")
         await producing.put(*ROWS, types=["t" * 200] * len(ROWS))
-        reader = await consume(cluster, member, credit_bytes=2_000, gives_credit=False)
+        reader = await consume(
+            cluster, member, credit_bytes=2_000, gives_credit=False, instance="a"
+        )
         await reader.until(1)
         await reader.stream.send(frames.Credit(consumer=1, size_bytes=reader.data[0].cost_bytes))
         await reader.until(41)
         assert [len(data.messages) for data in reader.data] == [1, 40]
         await reader.close()
         monkeypatch.setattr(outgoing_batches, "FRAME_MAX_BYTES", 45_000)
-        reader = await consume(cluster, member, credit_bytes=2_000)
+        reader = await consume(cluster, member, credit_bytes=2_000, instance="a")
         await reader.until(41)
         assert [(len(one.messages), one.more) for one in reader.data] == [
             (1, False), (35, False), (5, False),
         ]  # fmt: skip
+        await reader.close()
+
+
+@pytest.mark.parametrize("instance", ["", "a"])
+@on_virtual_time
+async def test_a_client_in_another_language_gets_no_frame_beyond_its_credit(instance):
+    async with one_node() as (cluster, member):
+        await (await produce(cluster, member)).put(*ROWS)
+        hello = as_foreign(
+            frames.ConsumeHello(pchannel="", term=0, incarnation="", instance=instance)
+        )
+        reader = await consume(cluster, member, credit_bytes=4_000, instance=hello.instance)
+        assert await reader.until(40) == ROWS
+        assert all(one.cost_bytes <= 4_000 and not one.more for one in reader.data)
         await reader.close()
 
 

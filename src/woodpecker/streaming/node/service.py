@@ -53,7 +53,7 @@ from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
-from woodpecker.streaming.node.read.consume_stream import ConsumeStream
+from woodpecker.streaming.node.read.consume_stream import ConsumeStream, as_foreign
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
@@ -77,7 +77,7 @@ from woodpecker.streaming.node.unary_requests import (
 )
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
-from woodpecker.streaming.ports import Dialer, ReservingStream, Stream
+from woodpecker.streaming.ports import Dialer, PublicStream, ReservingStream, Stream
 from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
@@ -407,6 +407,8 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ConsumeHello):
             raise _no_hello(hello)
+        if isinstance(stream, PublicStream) and stream.is_foreign:
+            hello = as_foreign(hello)
         served = partial(ConsumeStream, instance=hello.instance)
         await self._serve(hello, stream, served, ForwardingConsume)
 

@@ -226,6 +226,9 @@ class GrpcServer:
         budgets = self._encoding_work, WorkBudget(self._services.scheduler)
         pipes = FramePipes(kind, down.encode_or_steps, up.read, up.reading, budgets)
         end = _ServerEnd(route, pipes, kind, self.settings.request_ms)
+        headers: Any = context.invocation_metadata() or ()
+        # Only Woodpecker's own client sends this header, and it does so for every stream.
+        end.is_foreign = all(name != grpc_route.HEADER for name, _ in headers)
         self._made += 1
         number = self._made
         self._ends[number] = end
@@ -236,8 +239,7 @@ class GrpcServer:
                 self._sessions.limit(end, _session_of(context)),
                 self._direct.offer(route) as offer,
             ):
-                headers: Any = context.invocation_metadata() or ()
-                if offer and any(name == grpc_route.HEADER for name, _ in headers):
+                if offer and not end.is_foreign:
                     await context.send_initial_metadata(((grpc_route.HEADER, offer),))
                 await end.write()
         except Refused as error:
@@ -262,6 +264,7 @@ class _ServerEnd:
 
     def __init__(self, route: GrpcRoute, pipes: FramePipes, what: str, first_ms: int) -> None:
         self.principal: Principal = PRINCIPAL.get()
+        self.is_foreign = False
         self._route = route
         self._what = what
         self._first_ms = first_ms

@@ -369,11 +369,11 @@ class Consuming:
     others: list[Any] = field(default_factory=list)
     data: list[frames.Data] = field(default_factory=list)
 
-    async def open(self, term: int | None = None) -> Consuming:
+    async def open(self, term: int | None = None, instance: str = "") -> Consuming:
         self.stream = self.member.endpoint.consume()
         hello = frames.ConsumeHello(
             pchannel=P, term=self.cluster.term if term is None else term,
-            incarnation=self.member.node.incarnation,
+            incarnation=self.member.node.incarnation, instance=instance,
         )  # fmt: skip
         await self.stream.send(hello)
         ready = await self.stream.receive()
@@ -460,8 +460,8 @@ async def produce(cluster: Cluster, member: Member, producer: str = "", **kw: An
 
 async def consume(cluster: Cluster, member: Member, **fields: Any) -> Consuming:
     """A Consume stream with consumer 1."""
-    gives = fields.pop("gives_credit", True)
-    consuming = await Consuming(cluster, member, gives_credit=gives).open()
+    gives, instance = fields.pop("gives_credit", True), fields.pop("instance", "")
+    consuming = await Consuming(cluster, member, gives_credit=gives).open(instance=instance)
     started = await consuming.subscribe(**fields)
     assert isinstance(started, frames.Started), started
     return consuming

@@ -24,6 +24,8 @@ from woodpecker.streaming.ports import Stream
 LEAST_CREDIT_BYTES = 16 << 10  # the credit available to a consumer even if the stream has none left
 MOST_BACKLOG = 10_000  # with more frames than this in the outbox, Progress is dropped
 FULL_MS = 1_000
+_FOREIGN = "foreign "
+
 _log = logging.getLogger("woodpecker.streaming")
 
 PROGRESS_MS = 1000.0  # the interval of Progress frames when no data flows
@@ -57,6 +59,11 @@ def room_problem(leader: PchannelLeader, on_stream: int) -> Refusal | None:
     return None
 
 
+def as_foreign(hello: frames.ConsumeHello) -> frames.ConsumeHello:
+    """Mark the hello of a client in another language, also for a child that it is forwarded to."""
+    return replace(hello, instance=_FOREIGN + hello.instance) if hello.instance else hello
+
+
 class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
     """Serves one Consume stream, which carries any number of one client's consumers of a pchannel.
 
@@ -73,6 +80,8 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         super().__init__(leader, stream, "Consume")
         # An older client does not say which of the streams are its own, so each counts singly.
         self._program = instance or object()
+        # The frames of any other client may be limited to gRPC's default of 4 MiB [C800].
+        self._takes_large_frames = bool(instance) and not instance.startswith(_FOREIGN)
         self._places: dict[int, _Place] = {}
         self._credit_bytes = 0  # the sum over all consumers
         self._told_ms = leader.runtime.monotonic_ms()
@@ -199,8 +208,9 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             return
         place.task = None
         consumer = place.consumer = ServedConsumer(
-            leader, self._outbox, wish, begin, self._ended, program=self._program
-        )
+            leader, self._outbox, wish, begin, self._ended,
+            program=self._program, takes_large_frames=self._takes_large_frames,
+        )  # fmt: skip
         tail = leader.position
         if not consumer.has_stop:
             tail = max(leader.subscriptions.before_own_records(tail), begin.position)

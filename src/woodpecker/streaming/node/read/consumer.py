@@ -90,6 +90,7 @@ class ServedConsumer:
         on_end: Callable[[ServedConsumer], None],
         *,
         program: Hashable,
+        takes_large_frames: bool,
     ) -> None:
         self.number = wish.consumer
         self.vcid = wish.vcid
@@ -103,6 +104,7 @@ class ServedConsumer:
         self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
         self._marks_nulls = wish.marks_nulls
         self._joins = wish.joins
+        self._sends_whole = takes_large_frames and not wish.joins
         # True while the client waits for the rest of a batch [C800].
         self._owes_more = False
         # The first of the messages that were last put back.
@@ -505,7 +507,7 @@ class ServedConsumer:
         """Split into what may be sent now, and the rest [C800]."""
         # What is larger than the whole credit would wait forever, so it is sent once all is back.
         has_all = self._credit >= self._most_credit
-        if not self._joins:
+        if self._sends_whole:
             return (
                 held.first_frame() if has_all or held.cost_bytes <= self._credit else (None, held)
             )

@@ -4,8 +4,8 @@ A plain batch without a filter is passed on unchanged. Single messages are inspe
 of them must be selected. Large native batches are decoded and filtered in steps, but sent
 only after the last step. Kafka batches that the server unpacks are sent in parts.
 
-[C800] Every part but the last has ``more`` set. A client that does not join parts gets a native
-batch in one frame, unless it cannot fit into one.
+[C800] Every part but the last has ``more`` set. An older Python client, which does not join
+parts, gets a native batch in one frame, unless it cannot fit into one.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from woodpecker.streaming.unpacking import Unpacker
 SMALL_BYTES, SMALL_FILTERED_BYTES = 64 << 10, 4 << 10
 FEW_PROPERTIES = 16  # in a filter
 WORK_BYTES = 4 << 10  # sending this much is one unit of work
-# Clients accept frames of 80 MiB. The overheads in a message's cost exceed those of its encoding.
+# Python clients accept frames of 80 MiB. The overheads in a message's cost exceed those of its encoding.
 FRAME_MAX_BYTES = 79 << 20
 _TYPE_MAX_BYTES = 4 * TYPE_MAX_CHARS
 
