@@ -273,7 +273,12 @@ async def check_console_figures(trial, handle):
     found = [(one.first_offset, one.end_offset, one.has_open_transaction) for one in shown]
     expected = [(one.start, one.end, one.stable_end < one.end) for one in reference.partitions]
     require_equal(found, expected, "the console's list of partitions")
-    shown = (await trial.cluster.get(f"/channels/{NAME}/subscriptions")).subscriptions
+    path = f"/channels/{NAME}/subscriptions"
+    quick = shown = (await trial.cluster.get(path)).subscriptions
+    # The console counts for a second, which a busy member that is short of memory can exceed.
+    if any(one.lag and not one.lag.is_exact for one in quick):
+        trial.coverage["a lag that the console shows as a lower bound"] += 1
+        shown = (await trial.cluster.get(path, count_for_ms=10_000)).subscriptions
     for name, subscription in reference.stored_subscriptions.items():
         if not subscription.may_be_overtaken:
             found = [
@@ -281,6 +286,12 @@ async def check_console_figures(trial, handle):
             ]
             expected = [len(subscription.unread(one)) for one in reference.partitions]
             require_equal(found, expected, f"the console's lag of {name}")
+            lags = [one.lag for one in quick if one.name == name]
+            for lag, count in zip(lags, expected, strict=True):
+                is_right = (
+                    lag and lag.messages <= count and (lag.messages == count or not lag.is_exact)
+                )
+                require(is_right, f"the console's first count of {name} is wrong", lag)
 
 
 @reader

@@ -1,5 +1,6 @@
 """Every reader of a channel agrees with a plain reference, whatever is done to the channel."""
 
+import asyncio
 import subprocess
 import sys
 from collections import Counter
@@ -13,6 +14,7 @@ from tests.seeds import seeds
 from tests.spares_kit import PATHS, count_paths
 
 from woodpecker.streaming import Channel
+from woodpecker.streaming.client.read.deliveries import BatchConsumption
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.node import quotas
 from woodpecker.streaming.node.archive.archiver import Archiver
@@ -269,6 +271,21 @@ def test_a_channel_keeps_its_state_with_hardly_any_memory_or_time(lack):
         "Restore(); Send(); Take(); Take(name='queue'); Poll(); Read()"
     )
     assert run(parse(steps)) is None
+
+
+def test_the_console_shows_a_lower_bound_of_a_lag_that_it_cannot_count_in_time(monkeypatch):
+    """Batches come this slowly from a busy member that must read each from the log."""
+    take = BatchConsumption.__anext__
+
+    async def slowly(batches):
+        await asyncio.sleep(0.3)
+        return await take(batches)
+
+    monkeypatch.setattr(BatchConsumption, "__anext__", slowly)
+    steps = f"Setup(); Take(count=0); {'Send(); ' * 8} Read(reader='console_figures')"
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["a lag that the console shows as a lower bound"]
 
 
 @pytest.mark.deep
