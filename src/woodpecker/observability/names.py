@@ -100,6 +100,12 @@ class Counter(Name):
         (),
         "objects written to the archive by copying, merging and compaction",
     )
+    STREAM_ARCHIVE_REREAD = (
+        "stream_archive_reread_bytes",
+        "bytes",
+        (),
+        "messages that archiving read from the log, because they were no longer in memory",
+    )
     STREAM_ARCHIVE_MERGED = (
         "stream_archive_merged_slices",
         "slices",

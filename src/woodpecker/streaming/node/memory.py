@@ -428,6 +428,13 @@ class WorkReservation(Reservation):
             self._used_bytes = size_bytes
             self._budget.fit_caches()
 
+    def shrink(self) -> None:
+        """Return what the work has not filled, once it will not grow any more."""
+        kept_bytes = max(self._used_bytes, 1)
+        if (spare_bytes := self._cost_bytes - kept_bytes) > 0:
+            self.size_bytes = self._cost_bytes = kept_bytes
+            self._budget.add(self._line, -spare_bytes)
+
     def release(self) -> None:
         """Return the memory."""
         self.fill(0)

@@ -247,7 +247,7 @@ async def test_a_consumer_two_seconds_behind_reads_from_memory(monkeypatch, clie
         monkeypatch.setattr(timing, "FOLLOWER_MS", 0)
     # The reads of a merge would be taken for the consumer's.
     monkeypatch.setattr(archiver, "OBJECTS_PER_EXPIRY", 1000)
-    # The half of the memory that readers always keep [C434] holds just over two seconds of this load.
+    # The tail buffer holds about four seconds of this load.
     sizes = {"tail_bytes": 480_000, "archive_object_bytes": 25_000, "archive_block_bytes": 1 << 18}
     times = {"archive_interval_ms": 20_000, "archive_min_age_ms": 60_000}
     async with shared_log(**sizes, **times) as (cluster, member, producing):
@@ -274,8 +274,8 @@ async def test_a_consumer_two_seconds_behind_reads_from_memory(monkeypatch, clie
 
 
 @on_virtual_time
-async def test_objects_in_flight_fit_into_half_of_the_tail_buffers_memory(monkeypatch):
-    sizes = {"tail_bytes": 300_000, "archive_object_bytes": 50_000}
+async def test_objects_in_flight_take_no_more_memory_than_the_tail_buffers(monkeypatch):
+    sizes = {"tail_bytes": 160_000, "archive_object_bytes": 50_000}
     # The first uploads are quick, so that the log itself would allow eight at once.
     held = range(8, 20)
     async with held_log(monkeypatch, held, **sizes) as (_, member, producing, uploads):
@@ -284,7 +284,8 @@ async def test_objects_in_flight_fit_into_half_of_the_tail_buffers_memory(monkey
             await producing.put(value)
         await asyncio.sleep(ROUND_S)
         assert member.leader.archive.figures.rounds == 3
-        assert member.leader.tail.size_bytes <= 150_000
+        # They take nothing from the tail buffer, which still has its two messages [C434].
+        assert 100_000 < member.leader.tail.size_bytes <= 160_000
         for number in held:
             uploads.release(number)
         await copied(member)

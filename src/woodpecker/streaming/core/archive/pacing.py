@@ -3,11 +3,15 @@
 [C432] Each kind of work is paced by its *debt*, the bytes that wait for it. With little debt it is
 hardly felt. With more it gets more time, and copying comes first, because a log cannot be trimmed
 until it is copied. ``slowing.py`` says what happens if that is not enough.
+
+[C940] Copying also gets more time when what is due is about to leave the tail buffer, because
+reading it from the store would cost more than all the rest of a round.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 
 from msgspec import Struct
@@ -18,11 +22,14 @@ from woodpecker.streaming.settings import StreamSettings
 GENTLE_SHARE = 0.1
 IDLE_SHARE = 0.8  # the least while no producer is active
 LONGEST_STEP_MS, LONGEST_QUEUED_STEP_MS = 4.0, 20.0
-FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
+# Between these times before an eviction, the share of copying rises from its least to its most.
+CALM_MS, URGENT_MS = 1_500.0, 500.0
+FEWEST_UPLOADS, USUAL_UPLOADS, MOST_UPLOADS = 2, 8, 16
 MOST_MERGES = 4  # the objects that a node merges at once
 MERGE_READS = 8  # in flight for each of them
 STREAM_BYTES = 40 << 20  # what a streamed object holds in reads and in parts of its upload
-SLOW_UPLOAD_MS = 5_000.0
+# One request to a bucket moves an object in about half a second, unless it waits for the link.
+QUICK_UPLOAD_MS, SLOW_UPLOAD_MS = 1_500.0, 5_000.0
 # Each log that rounds read from the store has a window of requests in flight. On a store that is at
 # its limit, every write would wait behind all of them [C434].
 MOST_FETCHING_LOGS = 2
@@ -61,17 +68,37 @@ class Allowance(Struct, frozen=True):
 
 
 def allowance(
-    work: Work, debts: Mapping[Work, int], settings: StreamSettings, *, has_producers: bool
-) -> Allowance:
-    """Return what a kind of work gets, given the debts of all of a node's logs in bytes [C432]."""
-    little, much, most_share = _RISES[work]
-    objects = debts[work] / settings.archive_object_bytes
-    urgency = min(max((objects - little) / (much - little), 0.0), 1.0)
-    share = GENTLE_SHARE + urgency * (most_share - GENTLE_SHARE)
+    work: Work, debts: Mapping[Work, int], settings: StreamSettings, *, has_producers: bool,
+    left_ms: float = math.inf,
+) -> Allowance:  # fmt: skip
+    """Return what a kind of work gets, given the debts of all of a node's logs in bytes [C432].
+
+    Args:
+        left_ms: the time until the first messages that are due will leave a tail buffer [C940].
+    """
+    share = _share(work, debts, settings, left_ms)
     if work is not Work.COPYING:
-        share = min(share, 1 - allowance(Work.COPYING, debts, settings, has_producers=True).share)
+        share = min(share, 1 - _share(Work.COPYING, debts, settings, left_ms))
     step_ms = LONGEST_STEP_MS * max(share - GENTLE_SHARE, 0.0) / (1 - 2 * GENTLE_SHARE)
     return Allowance(share if has_producers else max(share, IDLE_SHARE), step_ms)
+
+
+def _share(
+    work: Work, debts: Mapping[Work, int], settings: StreamSettings, left_ms: float
+) -> float:
+    little, much, most_share = _RISES[work]
+    urgency = (debts[work] / settings.archive_object_bytes - little) / (much - little)
+    if work is Work.COPYING:
+        urgency = max(urgency, (CALM_MS - left_ms) / (CALM_MS - URGENT_MS))
+    return GENTLE_SHARE + min(max(urgency, 0.0), 1.0) * (most_share - GENTLE_SHARE)
+
+
+def time_left_ms(evictions_ms: Iterable[float], now_ms: float) -> float:
+    """Return the time until the first of these evictions that hurrying may still forestall [C940].
+
+    They are estimates, so one that should just have happened still counts.
+    """
+    return min((at - now_ms for at in evictions_ms if at > now_ms - CALM_MS), default=math.inf)
 
 
 def step_after(allowed: Allowance, queued_ms: float) -> float:
@@ -85,11 +112,11 @@ def step_after(allowed: Allowance, queued_ms: float) -> float:
 
 
 def most_uploads(settings: StreamSettings) -> int:
-    """Return how many rounds of a node may hold an object in memory at once [C434].
+    """Return how many full objects the rounds of a node may hold in memory at once [C434].
 
-    They take that memory from the tail buffers, and leave them at least half.
+    Whoever sets a small tail buffer wants a small process, so that bounds them too.
     """
-    most_bytes = min(settings.tail_bytes // 2, part_bytes(settings.budget_bytes, Purpose.ARCHIVING))
+    most_bytes = min(settings.tail_bytes, part_bytes(settings.budget_bytes, Purpose.ARCHIVING))
     fitting = most_bytes // settings.archive_object_bytes
     return min(max(fitting, FEWEST_UPLOADS), MOST_UPLOADS)
 
@@ -105,9 +132,23 @@ def most_streams(settings: StreamSettings) -> int:
     return min(max(fitting, 1), MOST_MERGES)
 
 
-def uploads_after(uploads: int, took_ms: float) -> int:
-    """Return how many rounds of a log may upload at once, after one has taken this long.
+def first_uploads(*, has_backlog: bool) -> int:
+    """Return how many objects a log's rounds may upload at once before one has been timed [C941].
 
-    On a full link, more uploads would only delay each other and the log's own writes.
+    New messages become due only as fast as the log took them. A backlog is due all at once, and
+    the link may be slow.
     """
-    return max(uploads // 2, 1) if took_ms > SLOW_UPLOAD_MS else min(uploads + 1, MOST_UPLOADS)
+    return FEWEST_UPLOADS if has_backlog else USUAL_UPLOADS
+
+
+def uploads_after(uploads: int, took_ms: float, *, is_local: bool) -> int:
+    """Return how many objects a log's rounds may upload at once, after one has taken this long.
+
+    On a full link or a local disk, more would only delay each other and the log's own writes.
+    Otherwise the number must grow before a sudden flood has filled the tail buffer [C941].
+    """
+    if took_ms > SLOW_UPLOAD_MS:
+        return max(uploads // 2, 1)
+    if took_ms > QUICK_UPLOAD_MS or is_local:
+        return min(uploads + 1, max(uploads - 1, USUAL_UPLOADS))
+    return min(2 * uploads, uploads + 3, MOST_UPLOADS)

@@ -7,7 +7,7 @@
    (``streaming/core/archive/timing.py``).
 2. A round (``rounds.py``) gathers up to 32 MiB from the tail buffer or the log (``scan.py``), and
    ``copying.py`` turns them into the entries of slices (``streaming/codec/slices.py``). It skips
-   what has already expired.
+   what has already expired. With many channels, portions and rounds are up to four times as large.
 3. ``store.py`` writes the slices of many channels as one object and reads it back, while
    ``pipeline.py`` begins the next rounds. They append their records to the log in order, if
    ``streaming/core/archive/overlap.py`` accepts them. Those records add the slices to the fold
@@ -27,7 +27,7 @@
    partition (``streaming/coordinator/policies.py``). For a short ``max.compaction.lag.ms``,
    ``archiver.py`` starts a round and a compaction early.
 
-``pace.py`` gives this work more of the event loop's time as its debt grows
+``pace.py`` gives this work more of the event loop's time as its debt grows or an eviction nears
 (``streaming/core/archive/pacing.py``). If copying still falls behind, ``slowing.py`` gives the
 heaviest topics a rate, which is enforced like a quota (``streaming/core/archive/slowing.py``). A
 log that has only ever had one channel is not copied, unless its policy needs slices. After a

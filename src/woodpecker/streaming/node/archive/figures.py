@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
 
 from msgspec import Struct
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.core.archive.pacing import Work, time_left_ms
 from woodpecker.streaming.core.archive.rules import has_archive, is_archived, uncopied_bytes
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.damage import DamagedSlices
@@ -22,6 +23,7 @@ class _Due(Struct):
     seq: int
     since_ms: float
     size_bytes: int
+    evicted_ms: float
 
 
 class ArchiveFigures:
@@ -39,6 +41,7 @@ class ArchiveFigures:
         merging, compacting: what their last passes have found to do, and have not done.
         rounds: the number of rounds that have gathered their messages and are not recorded yet.
         copied_bytes: the messages that this leader's recorded rounds have read.
+        reread_bytes: what its rounds have read from the store, because memory no longer had it.
         merged_bytes, is_merging_behind: what it has merged, and whether that is too little [C564].
         unsettled_slices, old_slices: those that await a merge or join, and the backlog of old ones.
         slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
@@ -50,7 +53,7 @@ class ArchiveFigures:
     ) -> None:
         self.copying = Debt(budget, Work.COPYING)
         self.merging, self.compacting = Debt(budget, Work.MERGING), Debt(budget, Work.COMPACTING)
-        self.rounds = self.copied_bytes = self.slowed_bytes_s = 0
+        self.rounds = self.copied_bytes = self.reread_bytes = self.slowed_bytes_s = 0
         self.merged_bytes, self.is_merging_behind = 0, False
         self.unsettled_slices = self.old_slices = 0
         self.slowed_topics: Sequence[str] = ()
@@ -63,6 +66,7 @@ class ArchiveFigures:
         self._counted = (-1, float("-inf"))  # the fold's seq and the time
         self._due: deque[_Due] = deque()
         self._recorded_ms = runtime.monotonic_ms()
+        self._gathered_seq = self._spared_bytes = 0
 
     @property
     def has_due(self) -> bool:
@@ -79,17 +83,37 @@ class ArchiveFigures:
         """For how long something has been due without any round being recorded."""
         return min(self.lag_ms, self._runtime.monotonic_ms() - self._recorded_ms)
 
-    def became_due(self, seq: int, size_bytes: int) -> None:
-        """Note that a portion of the log, which ends at ``seq``, is to be copied."""
+    def became_due(
+        self, seq: int, size_bytes: int, stay_ms: float = math.inf, spared_bytes: int = 0
+    ) -> None:
+        """Note that a portion of the log, which ends at ``seq``, is to be copied.
+
+        Args:
+            stay_ms: how much longer the tail buffer will have its first message.
+            spared_bytes: by how much the log's rounds exceed one object. Such a round is due all at
+                once, which does not mean that copying is behind.
+        """
+        now_ms = self._runtime.monotonic_ms()
         if len(self._due) < MOST_DUE:
-            self._due.append(_Due(seq, self._runtime.monotonic_ms(), 0))
+            self._due.append(_Due(seq, now_ms, 0, now_ms + stay_ms))
         self._due[-1].seq = seq
         self._due[-1].size_bytes += size_bytes
-        self.copying.set(self.copying.size_bytes + size_bytes)
+        self._spared_bytes = spared_bytes
+        self._set_debt()
 
     def gathered(self, seq: int) -> None:
         """Note where the next round begins, which after a failure is further back."""
-        self.copying.set(sum(one.size_bytes for one in self._due if one.seq > seq))
+        self._gathered_seq = seq
+        self._set_debt()
+
+    def _set_debt(self) -> None:
+        waiting = [one for one in self._due if one.seq > self._gathered_seq]
+        now_ms = self._runtime.monotonic_ms()
+        self.copying.set(
+            sum(one.size_bytes for one in waiting),
+            spared_bytes=self._spared_bytes,
+            evicted_ms=now_ms + time_left_ms((one.evicted_ms for one in waiting), now_ms),
+        )
 
     def recorded(self, seq: int, read_bytes: int) -> None:
         """Note that a round has reached ``seq``."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, aclosing
@@ -21,6 +22,8 @@ from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.memory import WorkReservation
+
+LOOKS_PER_DELAY = 12
 
 
 class Pipeline:
@@ -48,7 +51,8 @@ class Pipeline:
         self._on_recorded = on_recorded
         self._figures = leader.archive.figures
         self._in_flight: deque[asyncio.Task[None]] = deque()
-        self._uploads, self._most_uploads = 0, pacing.FEWEST_UPLOADS
+        self._uploads = 0
+        self._allowed_uploads = 0  # until the first has ended
         self._has_failed = False
         self._changed = asyncio.Event()
         self._options_ms = float("-inf")  # when the log's options were last read
@@ -84,13 +88,18 @@ class Pipeline:
                 else:
                     await self._wait()
         except Exception:
-            self._gathered, self._most_uploads = None, 1
+            self._gathered, self._allowed_uploads = None, 1
             raise
         finally:
             await cancel_and_wait(*in_flight)
             in_flight.clear()
             self._has_failed = False
             self._figures.gathered(self.recorded_seq)
+
+    @property
+    def _most_uploads(self) -> int:
+        has_backlog = self._figures.reread_bytes > 0
+        return self._allowed_uploads or pacing.first_uploads(has_backlog=has_backlog)
 
     def _next_goal(self) -> Goal | None:
         goal = self._portions.goal
@@ -109,13 +118,17 @@ class Pipeline:
         pace = ArchivePace(leader.runtime, budget, Work.COPYING)
         with ExitStack() as stack:
             one = stack.enter_context(Round(leader, self._starts, pace, goal, unrecorded))
-            memory, size_bytes = leader.context.budget.memory, leader.settings.archive_object_bytes
-            reservation = await memory.acquire(Purpose.ARCHIVING, size_bytes)
-            self._uploads += 1
+            object_bytes = leader.settings.archive_object_bytes
+            reservation = await leader.context.budget.memory.acquire(
+                Purpose.ARCHIVING, self._portions.round_objects * object_bytes
+            )
             upload = stack.enter_context(ExitStack())
-            upload.callback(self._end_upload)
             upload.callback(reservation.release)
             await self._gather(one, scan, reservation)
+            reservation.shrink()
+            objects = math.ceil(reservation.size_bytes / object_bytes)
+            self._uploads += objects
+            upload.callback(self._end_upload, objects)
             held = stack.pop_all()
 
         def on_done(_: object) -> None:
@@ -125,7 +138,7 @@ class Pipeline:
 
         self._figures.rounds += 1
         previous = self._in_flight[-1] if self._in_flight else None
-        work = self._finish(one, upload, previous)
+        work = self._finish(one, objects, upload, previous)
         self._in_flight.append(leader.runtime.spawn(work, f"a round of {leader.name}"))
         # Unlike a `finally` in the task, this also runs if it is cancelled before its first step.
         self._in_flight[-1].add_done_callback(on_done)
@@ -143,33 +156,48 @@ class Pipeline:
             self._gathered = one.goal
 
     async def _finish(
-        self, one: Round, upload: ExitStack, previous: asyncio.Task[None] | None
+        self, one: Round, objects: int, upload: ExitStack, previous: asyncio.Task[None] | None
     ) -> None:
         leader, now_ms = self._leader, self._leader.runtime.monotonic_ms
-        begun_ms = now_ms()
+        begun_ms, at_once = now_ms(), self._most_uploads
         with upload:
             try:
-                await one.upload()
+                await one.upload(at_once)
             except Exception:
                 # Later rounds could not be recorded, so none begins while earlier ones finish.
                 self._has_failed = True
                 raise
-            self._most_uploads = pacing.uploads_after(self._most_uploads, now_ms() - begun_ms)
+            self._allowed_uploads = pacing.uploads_after(
+                self._most_uploads,
+                (now_ms() - begun_ms) / math.ceil(objects / at_once),
+                is_local=bool(leader.disk.directory),
+            )
         if previous is not None:
             await previous
-        tail = leader.tail.describe(leader.sequencer.acked)
-        age_ms = now_ms() - one.goal.noted_ms
-        delay_ms = timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings)
-        # Until the record, the messages take their space twice [C435].
-        if delay_ms and not leader.disk.room.is_tight:
-            await leader.runtime.sleep_ms(delay_ms)
+        await self._wait_for_followers(one)
         await one.record()
         self.recorded_seq = one.end_seq
         self._figures.recorded(one.end_seq, one.read_bytes)
         self._on_recorded()
 
-    def _end_upload(self) -> None:
-        self._uploads -= 1
+    async def _wait_for_followers(self, one: Round) -> None:
+        """Delay the record while consumers may still find its messages in memory [C435].
+
+        In a flood they leave sooner, and waiting longer would use up the rounds that may be in flight.
+        """
+        leader, most_ms = self._leader, timing.FOLLOWER_MS / LOOKS_PER_DELAY
+        # Until the record, the messages take their space twice.
+        while not leader.disk.room.is_tight:
+            tail = leader.tail.describe(leader.sequencer.acked)
+            age_ms = leader.runtime.monotonic_ms() - one.goal.noted_ms
+            delay_ms = timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings)
+            if delay_ms:
+                await leader.runtime.sleep_ms(min(delay_ms, most_ms))
+            if delay_ms <= most_ms:
+                return
+
+    def _end_upload(self, objects: int) -> None:
+        self._uploads -= objects
         self._changed.set()
 
     async def _follow_options(self) -> None:

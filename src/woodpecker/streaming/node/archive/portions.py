@@ -13,9 +13,10 @@ from woodpecker.streaming.node.leader import PchannelLeader
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Portion:
-    """The part of the log from the seq ``begin`` up to a goal."""
+    """The part of the log from the seq ``begin``, which was its end at ``begun_ms``, up to a goal."""
 
     begin: int
+    begun_ms: float
     goal: Goal
     size_bytes: int
 
@@ -36,6 +37,20 @@ class Portions:
         self._noted_ms, self._noted_seq, self._noted_bytes = float("-inf"), 0, 0
         self._full_seq = 0  # the end of the newest portion that has the full size
 
+    @property
+    def round_objects(self) -> int:
+        """How many objects the next round may fill."""
+        leader = self._leader
+        if leader.disk.room.is_short:
+            return 1
+        return timing.round_objects(len(self._fold.uncopied), self._buffered(), leader.settings)
+
+    @property
+    def full_bytes(self) -> int:
+        """The size of a busy log's portion."""
+        round_bytes = self.round_objects * self._leader.settings.archive_object_bytes
+        return timing.portion_bytes(len(self._fold.uncopied), round_bytes)
+
     def advance_by_clock(self) -> None:
         """Note the end of the log unless that was done recently, and take the goal that is due."""
         fold, settings = self._fold, self._leader.settings
@@ -50,7 +65,7 @@ class Portions:
         """Note the end of the log if it has grown by a portion, and take the goal that is due."""
         leader, fold = self._leader, self._fold
         new_bytes = leader.written_bytes - self._noted_bytes
-        if fold.uncopied and new_bytes >= timing.portion_bytes(fold, leader.settings):
+        if fold.uncopied and new_bytes >= self.full_bytes:
             self._note()
         # A slow log is left to the clock, because each round costs requests.
         if self._young and self._young[0].goal.seq <= self._full_seq:
@@ -94,17 +109,18 @@ class Portions:
         # The first portion includes what earlier leaders have left.
         if not self._noted_seq:
             size_bytes = max(size_bytes, uncopied_bytes(fold))
-        if size_bytes >= timing.portion_bytes(fold, leader.settings):
+        if size_bytes >= self.full_bytes:
             self._full_seq = goal.seq
         begin = max(self._noted_seq, needed_from(fold))
-        self._young.append(_Portion(begin=begin, goal=goal, size_bytes=size_bytes))
+        self._young.append(
+            _Portion(begin=begin, begun_ms=self._noted_ms, goal=goal, size_bytes=size_bytes)
+        )
         self._noted_ms, self._noted_seq = goal.noted_ms, goal.seq
         self._noted_bytes = leader.written_bytes
 
     def _take_due(self, now_ms: float) -> None:
         """Make the newest portion that is old enough, or will soon leave memory, the goal."""
-        leader = self._leader
-        tail = leader.tail.describe(leader.sequencer.acked)
+        leader, tail = self._leader, self._buffered()
         while self._young:
             one = self._young[0]
             age_ms = now_ms - one.goal.noted_ms
@@ -117,6 +133,15 @@ class Portions:
             self._take_oldest()
 
     def _take_oldest(self) -> None:
-        one = self._young.popleft()
+        leader, one = self._leader, self._young.popleft()
         self.goal = one.goal
-        self._leader.archive.figures.became_due(one.goal.seq, one.size_bytes)
+        age_ms = leader.runtime.monotonic_ms() - one.begun_ms
+        leader.archive.figures.became_due(
+            one.goal.seq,
+            one.size_bytes,
+            timing.stay_ms(one.begin, age_ms, self._buffered()),
+            (self.round_objects - 1) * leader.settings.archive_object_bytes,
+        )
+
+    def _buffered(self) -> timing.Buffered:
+        return self._leader.tail.describe(self._leader.sequencer.acked)

@@ -74,13 +74,16 @@ class LogScan:
             if block.first_seq <= seq < block.end_seq:
                 return block
             if seq == block.end_seq and (following := await anext(reader, None)) is not None:
-                self._open = reader, following
-                return following
+                return self._keep(reader, following)
         await self.aclose()
         reader = self._leader.lineage.read_batches(seq, end)
         await self._closing.enter_async_context(reader)
-        self._open = reader, await anext(reader)
-        return self._open[1]
+        return self._keep(reader, await anext(reader))
+
+    def _keep(self, reader: Batches, block: Batch) -> Batch:
+        self._open = reader, block
+        self._leader.archive.figures.reread_bytes += block.payload_bytes
+        return block
 
     def _steps_in(self, block: Batch, begin: int) -> Iterator[Step]:
         def is_earlier(one: LogBatch | PackedBatch) -> bool:

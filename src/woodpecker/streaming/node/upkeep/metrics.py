@@ -71,6 +71,7 @@ class Counts:
         self.last_second = LogTraffic(pchannel=pchannel)
         self.newest: dict[int, BatchMeta] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
+        self._reread = 0  # the same for those that rounds have read from the log
         self._has_disk = False
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
@@ -235,6 +236,9 @@ class Counts:
         if written_bytes > self._archived:
             self._observer.count(Counter.STREAM_ARCHIVE_WRITTEN, written_bytes - self._archived)
             self._archived = written_bytes
+        if figures and (new_bytes := figures.reread_bytes - self._reread):
+            self._observer.count(Counter.STREAM_ARCHIVE_REREAD, new_bytes)
+            self._reread = figures.reread_bytes
 
     def show_disk(self, status: DiskStatus | None, reserve_bytes: int) -> None:
         """Set the gauges of a log in a directory. They appear only once there is a status."""

@@ -157,8 +157,8 @@ class OverlapModel(Model[State]):
     def fault(self, state: State) -> str | None:
         fold = self._logs.fold(state.log)
         objects = sum(one.stage is not Stage.UPLOADED for one in state.rounds)
-        if objects * self._settings.archive_object_bytes > self.setup.tail_bytes // 2:
-            return "C434: the objects in flight take more than half of the tail buffers' memory"
+        if objects * self._settings.archive_object_bytes > self.setup.tail_bytes:
+            return "C434: the objects in flight take more memory than the tail buffers"
         if VCID not in fold.vchannels:
             return None
         kept = fold.archives.of(VCID)

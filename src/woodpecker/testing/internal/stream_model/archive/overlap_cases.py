@@ -22,7 +22,7 @@ SKIPPING = Setup(story="a message before an aborted transaction", expires=True)
 HELD = replace(SKIPPING, is_held=True)
 STRADDLING = Setup(story="a native transaction around two messages")
 FOLLOWED = Setup(story="two messages", has_follower=True)
-SMALL = Setup(tail_bytes=128 << 20)
+SMALL = Setup(tail_bytes=64 << 20)
 SETUPS = FAILING, TRIMMED, ALTERED, DELETED, SPLIT, SKIPPING, HELD, STRADDLING, FOLLOWED, SMALL
 
 
@@ -61,6 +61,6 @@ OVERLAP = cases.Part(
         _mutant("a round reads nothing below the previous one", STRADDLING, reads_from_low=False),
         _mutant("a round frees the start of an open transaction", STRADDLING, records_low=False),
         _mutant("an early copy is recorded at once", FOLLOWED, record_delay_ms=lambda *_: 0),
-        _mutant("a small member uploads eight objects", SMALL, most_uploads=lambda _: MOST_UPLOADS),
+        _mutant("a small member uploads many objects", SMALL, most_uploads=lambda _: MOST_UPLOADS),
     ),
 )
