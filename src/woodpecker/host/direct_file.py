@@ -49,6 +49,19 @@ def make_buffer(size_bytes: int) -> mmap:
     return buffer
 
 
+def set_direct(fd: int, *, on: bool) -> bool:
+    """Turn O_DIRECT on or off for an open file, and return whether it is on. Raises: OSError."""
+    if sys.platform == "linux":
+        try:
+            fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT if on else 0)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+        else:
+            return on
+    return False
+
+
 def drop_cache(fd: int) -> None:
     """Remove a file's pages from the page cache. Only Linux can, which is why mode ``file`` needs it."""
     if sys.platform == "linux":

@@ -10,6 +10,8 @@ from pathlib import Path
 LOCAL_FILE_SYSTEMS = frozenset(
     {"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "tmpfs", "xfs", "zfs"}
 )
+# Large objects bypass the page cache on these. tmpfs and older ZFS would only pretend to.
+DIRECT_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS - {"tmpfs", "zfs"} | {"overlay"}
 # These overwrite a file's existing blocks. The others allocate new blocks for every write.
 IN_PLACE_FILE_SYSTEMS = frozenset({"ext2", "ext3", "ext4", "xfs"})
 UNKNOWN = "unknown"

@@ -6,6 +6,7 @@ from collections import deque
 
 from msgspec import Struct
 
+from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.kafka.produce_calls import Envelope, KnownEnvelopes, ProduceCall, call_of
 from woodpecker.kafka.request_shares import OWN_BYTES
 from woodpecker.kafka.session import KafkaConnectionState
@@ -144,5 +145,6 @@ class FrameReader:
             self.large_bytes = whole if whole > OWN_BYTES and rest >= KEPT_BYTES else 0
             is_large = whole >= LARGE_FRAME_BYTES
             size = min(whole, max(KEPT_BYTES, GROWTH * rest)) if is_large else KEPT_BYTES
-            self._buffer = memoryview(bytearray(size))
+            # Only the bytes that have arrived are ever decoded [L61].
+            self._buffer = BUFFERS.take(size) if size > KEPT_BYTES else memoryview(bytearray(size))
             self._buffer[:rest] = kept

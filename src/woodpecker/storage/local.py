@@ -4,6 +4,7 @@ Layout below the root: an object is the plain file at its key; a record (key und
 ``stream/``) is a directory of numbered versions (``local_records.py``). Only records can be replaced.
 
 Durability: what a call returned is on disk, data and directory entry; what a read shows is, too.
+Large objects bypass the page cache (``local_large.py``).
 Directories are made as needed, and removed only when nothing below the first part of a key is left.
 Every call has a time limit (``runtime/file_pool.py``), and sees what other machines wrote (``local_mount.py``).
 """
@@ -20,6 +21,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.codec import endmark, notes
+from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -37,17 +39,17 @@ from woodpecker.runtime.file_pool import LOCAL_PATIENCE, ThreadPool, begin_step,
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.local_large import LargeWriter, check_end, read_direct
 from woodpecker.storage.local_mount import Mount
 from woodpecker.storage.local_paths import KeyPaths
 from woodpecker.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
-from woodpecker.storage.names import byte_range, is_record
+from woodpecker.storage.names import BulkLength, byte_range, is_record
 
 PAGE_OBJECTS = 1000
-# A sync of a log waits for all that the same disk was given before. So objects that are larger than
-# a block, which background work writes, are synced in steps.
-LARGE_BYTES, STEP_BYTES = 5 << 20, 256 << 10
-# A disk with slower syncs gets larger steps, because small ones would cost too much throughput.
-SLOW_STEP_MS = 5.0
+# Background work writes the objects that are larger than a block. Blocks stay in the page cache,
+# where the readers at a log's tail find them.
+LARGE_BYTES = 5 << 20
+DIRECT_READ_BYTES = 128 << 10
 
 T = TypeVar("T")
 
@@ -145,20 +147,20 @@ class LocalObjectStore:
         if is_record(key):
             raise InvalidRequest(f"{self.url}: {key} is a record; write it with create or replace")
         token, _ = self._stamp()
-        size = 0
         temp = await self._write(key, lambda: self._begin_stream(path, token))
         try:
+            writer = self._writer_of(temp)
             async for part in parts:
-                size += memoryview(part).nbytes
-                await self._write(key, partial(temp.write, part))
-            await self._write(key, lambda: _finish_stream(temp, path, token, size))
+                if not writer.stage(part):
+                    await self._write(key, partial(temp.run, partial(writer.write, part)))
+            await self._write(key, partial(self._finish_stream, temp, writer, path, token))
         finally:
             with contextlib.suppress(OutcomeUnknown, Unavailable):
                 try:
                     await self._pool.run(temp.close, is_cleanup=True)
                 except Closed:
                     await run_limited(self.url, temp.close)
-        return size
+        return writer.size_bytes
 
     async def delete(self, keys: Sequence[str]) -> None:
         paths = await self._read("delete", lambda: self._paths_of(keys))
@@ -178,6 +180,10 @@ class LocalObjectStore:
             return f"{self.url} is opened read-only"
         first, second = self._runtime.token(), self._runtime.token()
         return await self._write_scratch("probe", lambda: self._probe_links(first, second))
+
+    async def checks_writes(self) -> bool:
+        """Return whether each write is known to be synced and checked, as on a local disk [L63]."""
+        return self._mount.is_local or await self._read("probe", lambda: self._mount.is_local)
 
     def local_path(self, key: str) -> Path | None:
         self._paths.check(key)
@@ -203,20 +209,31 @@ class LocalObjectStore:
                 raise AlreadyExists(f"{self.url}: object {path} already exists")
             return temp.settle_at(path).etag
 
-    def _write_and_sync(self, temp: files.TempFile, rest: memoryview) -> None:
-        if len(rest) <= LARGE_BYTES:
-            temp.write(rest)
-            sync_file(temp.fd, data_only=True)
+    def _write_and_sync(self, temp: files.TempFile, data: memoryview) -> None:
+        if len(data) > LARGE_BYTES:
+            writer = self._writer_of(temp)
+            writer.write_whole(data)
+            self._finish(temp, writer)
             return
-        step_bytes, fastest_ms = STEP_BYTES, float("inf")
-        while rest:
-            begin_step()
-            begun_ms = self._runtime.monotonic_ms()
-            temp.write(rest[:step_bytes])
-            sync_file(temp.fd, data_only=True)
-            rest = rest[step_bytes:]
-            fastest_ms = min(fastest_ms, self._runtime.monotonic_ms() - begun_ms)
-            step_bytes = 2 * step_bytes if fastest_ms > SLOW_STEP_MS else STEP_BYTES
+        temp.write(data)
+        sync_file(temp.fd, data_only=True)
+        if self._mount.is_local:
+            check_end(temp.fd, len(data), data[-UNIT_BYTES:])
+
+    def _writer_of(self, temp: files.TempFile) -> LargeWriter:
+        may_bypass = self._mount.may_bypass_cache
+        return LargeWriter(temp.fd, self._runtime.monotonic_ms, may_bypass=may_bypass)
+
+    def _finish(self, temp: files.TempFile, writer: LargeWriter) -> None:
+        writer.finish()
+        if self._mount.is_local or writer.is_direct:
+            check_end(temp.fd, writer.size_bytes, writer.end, is_direct=writer.is_direct)
+
+    def _finish_stream(
+        self, temp: files.TempFile, writer: LargeWriter, path: str, token: str
+    ) -> None:
+        temp.run(partial(self._finish, temp, writer))
+        temp.rename_to(path, token + "-2")
 
     def _paths_of(self, keys: Sequence[str]) -> dict[str, str]:
         paths = {}
@@ -246,7 +263,9 @@ class LocalObjectStore:
             self._directories.ensure(directory)
             return files.TempFile(directory, token)
 
-    def _get(self, key: str, path: str, start: int, length: int | None) -> tuple[bytes, ObjectInfo]:
+    def _get(
+        self, key: str, path: str, start: int, length: int | None
+    ) -> tuple[Buffer, ObjectInfo]:
         try:
             return self._mount.look_up(partial(self._read_file, key, start, length), path)
         except (FileNotFoundError, NotADirectoryError):
@@ -254,7 +273,7 @@ class LocalObjectStore:
 
     def _read_file(
         self, key: str, start: int, length: int | None, path: str
-    ) -> tuple[bytes, ObjectInfo]:
+    ) -> tuple[Buffer, ObjectInfo]:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             status = os.fstat(fd)
@@ -264,9 +283,16 @@ class LocalObjectStore:
             if not facts.settled:
                 files.settle(path)
             first, end = byte_range(facts.size, start, length)
+            is_bulk = isinstance(length, BulkLength) and self._is_large(facts.size, end - first)
+            if is_bulk and (data := read_direct(fd, first, end)) is not None:
+                return data, _info(key, facts)
             return files.read_range(fd, first, end), _info(key, facts)
         finally:
             os.close(fd)
+
+    def _is_large(self, file_bytes: int, read_bytes: int) -> bool:
+        is_large = file_bytes > LARGE_BYTES and read_bytes >= DIRECT_READ_BYTES
+        return is_large and self._mount.may_bypass_cache
 
     def _info(
         self, key: str, path: str, status_of: Callable[[str], os.stat_result]
@@ -358,12 +384,6 @@ class LocalObjectStore:
 
     def _stamp(self) -> tuple[str, int]:
         return self._runtime.token(), self._runtime.now_us() // 1000
-
-
-def _finish_stream(temp: files.TempFile, path: str, token: str, size_bytes: int) -> None:
-    begin_step(size_bytes)
-    sync_file(temp.fd, data_only=True)
-    temp.rename_to(path, token + "-2")
 
 
 def _delete_file(path: str) -> None:

@@ -15,7 +15,7 @@ import contextlib
 import errno
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Self
 
 from woodpecker.core.store_errors import StoreRefused
@@ -158,14 +158,14 @@ class Directories:
 class TempFile:
     """A temporary file beside its target, gone at the end of the ``with`` block.
 
-    Concurrency: ``write`` and ``close`` may meet in two threads (a cancelled stream).
+    Concurrency: ``run`` and ``close`` may meet in two threads (a cancelled stream).
     """
 
     def __init__(self, directory: str, token: str) -> None:
         self._lock = threading.Lock()
         self._closed = False
         self.path = os.path.join(directory, TEMP_PREFIX + token)
-        self.fd = os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o666)
+        self.fd = os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o666)
         fit_in(self.fd, directory)
 
     def __enter__(self) -> Self:
@@ -197,10 +197,17 @@ class TempFile:
 
     def write(self, data: Buffer) -> None:
         """Append all of ``data``. Raises: OSError, also after ``close``."""
+        self.run(lambda: write_all(self.fd, data))
+
+    def run(self, work: Callable[[], object]) -> None:
+        """Do work on the descriptor, which ``close`` waits for. Raises: as ``write``.
+
+        Once it is closed, its number may belong to any other file.
+        """
         with self._lock:
             if self._closed:
                 raise OSError(errno.EBADF, "the temporary file is closed")
-            write_all(self.fd, data)
+            work()
 
     def link_to(self, target: str) -> bool:
         """Give the file its name; False if another file has it.

@@ -80,6 +80,7 @@ class Mount:
         self._hides_files = False
         self.is_local = False
         self.is_nfs3 = False
+        self.may_bypass_cache = False
 
     def checked(self, work: Callable[[], T], *, writes: bool) -> Callable[[], T]:
         """Wrap work so that it raises InvalidRequest where it is unsafe. Wrapping never blocks."""
@@ -125,6 +126,7 @@ class Mount:
     def _examine(self) -> None:
         root = Path(self._root)
         kind = filesystems.file_system_of(root)
+        self.may_bypass_cache = kind in filesystems.DIRECT_FILE_SYSTEMS
         self.is_local = kind in filesystems.LOCAL_FILE_SYSTEMS
         self.is_nfs3 = kind == "nfs" and filesystems.is_nfs3(root)
         self._hides_files = self.is_nfs3 and filesystems.hides_new_files(root)

@@ -37,6 +37,16 @@ def is_record(key: str) -> bool:
     return key.startswith(RECORD_PREFIXES)
 
 
+class BulkLength(int):
+    """A ``length`` for ``ObjectStore.get``, with a hint that a store may ignore.
+
+    The caller has its own cache, and does not need ``bytes``. A directory may therefore bypass the
+    page cache, and return a view of a pooled buffer.
+    """
+
+    __slots__ = ()
+
+
 def byte_range(size: int, start: int, length: int | None) -> tuple[int, int]:
     """The range [first, end) that ``get(start=, length=)`` means for an object of ``size`` bytes.
 

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import sys
+from itertools import groupby
 
 import pytest
 
@@ -15,6 +16,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.host import filesystems
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage import local_files, local_records
 from woodpecker.storage.local import LocalObjectStore
@@ -81,15 +83,20 @@ async def test_create_syncs_data_then_links_then_syncs_the_directory(store, call
     ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("slow_ms", "steps"), [(float("inf"), 25), (-1, 5)])
+@pytest.mark.parametrize(
+    ("is_direct", "slow_ms", "steps"),
+    [(False, float("inf"), 25), (False, -1, 5), (True, float("inf"), 13), (True, -1, 4)],
+)
 async def test_a_large_object_is_synced_in_steps_that_grow_on_a_slow_disk(
-    store, calls, monkeypatch, slow_ms, steps
+    store, calls, monkeypatch, is_direct, slow_ms, steps
 ):
-    monkeypatch.setattr("woodpecker.storage.local.SLOW_STEP_MS", slow_ms)
+    monkeypatch.setattr("woodpecker.storage.local_large.SLOW_STEP_MS", slow_ms)
+    monkeypatch.setattr("woodpecker.storage.local_large.set_direct", lambda _, on: on and is_direct)
+    monkeypatch.setattr(filesystems, "file_system_of", lambda _: "ext4")
     data = os.urandom((6 << 20) + 1)
     await store.create("a/0", data)
     names = [name for name, _ in calls if name in ("write", "fdatasync", "link")]
-    assert names == ["write", "fdatasync"] * steps + ["link"]
+    assert [name for name, _ in groupby(names)] == ["write", "fdatasync"] * steps + ["link"]
     assert (await store.get("a/0"))[0] == data
 
 
