@@ -408,8 +408,9 @@ class StreamingClient:
             channels: Names that stand for up to 1,000 partitions. ``orders:0`` means one partition,
                 and ``orders`` means all, although it is also the ``name`` of ``partition(0)``.
             payload: Up to 64 KiB of bytes.
-            key: An id for this broadcast. Repeating a key returns the first result and sends
-                nothing. Without one, only the retries within this call are recognized.
+            key: An id for this broadcast. Repeating a key returns the first result, and sends the
+                message only to a channel that was deleted and created again since. Without a key,
+                only the retries within this call are recognized.
             type: The type of the message.
             resources: Names of your choice. Broadcasts that share one of them appear in the same
                 order in every channel.

@@ -177,6 +177,8 @@ class BroadcastAppends:
         places = written.positions or [written.position]
         number = partition_number(found)
         return [
-            BroadcastResult(channel=channel, seq=one.seq, tick=one.tick, partition=number)
+            BroadcastResult(
+                channel=channel, seq=one.seq, tick=one.tick, partition=number, term=one.term
+            )
             for one in places
         ]

@@ -20,7 +20,7 @@ from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_EXPIRIES, BROADCAST_KEYS, Key
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels import broadcasts
-from woodpecker.streaming.core.records import BroadcastExpiry, BroadcastKey, BroadcastRecord
+from woodpecker.streaming.core.records import BroadcastExpiry, BroadcastRecord
 from woodpecker.streaming.metadata.store import Seen, Stored
 
 SWEEP_MS = 60_000.0
@@ -93,7 +93,7 @@ class BroadcastExpirer:
             return
         key = BROADCAST_KEYS.key(record.key)
         found = await self._records.load(key)
-        if found.record == BroadcastKey(id=number):
+        if found.record is not None and found.record.id == number:
             # A caller may use their own key again, which a late deletion must not undo.
             await self._delete(key, found.version, is_final=not record.options.shown_key)
         await self._delete(keys.broadcast(number), seen.version, is_final=True)

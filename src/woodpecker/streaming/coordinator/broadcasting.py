@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import compress, takewhile
 from typing import Any
 
 from woodpecker.core.ids import check_name
@@ -54,6 +55,7 @@ from woodpecker.streaming.requests import (
     BroadcastInfo,
     BroadcastList,
     GetBroadcast,
+    GetReadPoint,
     ListBroadcasts,
     ResumeBroadcast,
 )
@@ -130,9 +132,10 @@ class BroadcastManager:
         )
         if isinstance(found, BaseException):
             raise found
-        # A repeat gets the first result, even if a target has been deleted since.
         if found is not None:
-            return _as_named(found, request.targets)
+            targets = await self._still_lacking(found, request, targets)
+            if not targets:
+                return _as_named(_told(found), request.targets)
         if isinstance(targets, BaseException):
             raise targets
         await wait_for_quotas(self._owners, self._rules(), targets)
@@ -150,9 +153,15 @@ class BroadcastManager:
                 resources=tuple(sorted(set(request.resources))),
                 options=_options_of(request, targets) if self._level >= BARRIERS else None,
             )
+            if found is not None:
+                record = broadcasts.continued(found, record, targets)
             task = self._add(record)
-            self._start(task, self._begin(task, record))
-        return _as_named(await self._follow(task), request.targets)
+            self._start(task, self._begin(task, record, 0 if found is None else found.id))
+        outcome = await self._follow(task)
+        if outcome.state is BroadcastState.DONE and broadcasts.successors(outcome, targets):
+            text = f"broadcast {request.key!r} is just ending in a deleted channel: try again"
+            raise _refused(ErrorCode.LATER, text)
+        return _as_named(_told(outcome), request.targets)
 
     async def get(self, request: GetBroadcast) -> BroadcastInfo:
         """Return the stored state of a broadcast. Raises: Refused: NOT_FOUND."""
@@ -192,7 +201,7 @@ class BroadcastManager:
             task.store(stored)
             task.settled.clear()
             self._start(task, self._finish(task))
-        return await self._follow(task)
+        return _told(await self._follow(task))
 
     def _check(self, request: Broadcast) -> None:
         self._check_ready()
@@ -242,7 +251,7 @@ class BroadcastManager:
                 "the coordinator is still looking for unfinished broadcasts: try again",
             )
 
-    async def _find(self, key: str) -> BroadcastInfo | None:
+    async def _find(self, key: str) -> BroadcastRecord | None:
         """Return the outcome of the broadcast with this key, or None if none has begun."""
         task = self._by_key.get(key)
         if task is not None:
@@ -250,14 +259,57 @@ class BroadcastManager:
         record = await self._load(key)
         if record is not None and record.state is not BroadcastState.DONE:
             raise _refused(ErrorCode.LATER, f"broadcast {key!r} is being taken over: try again")
-        return None if record is None else _told(record)
+        return record
 
     async def _load(self, key: str) -> BroadcastRecord | None:
         found = (await self._records.load(BROADCAST_KEYS.key(key))).record
-        if found is None:
-            return None
-        record = (await self._records.load(keys.broadcast(found.id))).record
-        return None if record is None or broadcasts.is_tombstone(record) else record
+        for number in () if found is None else broadcasts.ids_of(found):
+            record = (await self._records.load(keys.broadcast(number))).record
+            if record is not None and not broadcasts.is_tombstone(record):
+                return record
+        return None
+
+    async def _still_lacking(
+        self,
+        done: BroadcastRecord,
+        request: Broadcast,
+        targets: Sequence[VchannelRecord] | BaseException,
+    ) -> Sequence[VchannelRecord]:
+        """Return where a repeat must go: to channels that have replaced its targets [C890]."""
+        # A generated key is repeated only within one call.
+        if done.state is not BroadcastState.DONE or request.generated_key_s:
+            return ()
+        if isinstance(targets, Refused):
+            # A repeat gets the first result for a target that has been deleted since.
+            heads = await in_waves(self._named, request.targets, CHECKS_AT_ONCE)
+            targets = await self._targets(
+                [
+                    name
+                    for name, head in zip(request.targets, heads, strict=True)
+                    if head and head.state is Life.ACTIVE and broadcasts.successors(done, [head])
+                ]
+            )
+        if isinstance(targets, BaseException):
+            raise targets
+        successors = broadcasts.successors(done, targets)
+        held = await in_waves(partial(self._has_copy, done), successors, CHECKS_AT_ONCE)
+        channels = set(map(broadcasts.channel_of, successors))
+        channels -= set(map(broadcasts.channel_of, compress(successors, held)))
+        reached = set(done.targets)
+        return [
+            one
+            for one in targets
+            if broadcasts.channel_of(one) in channels and (one.name, one.vcid) not in reached
+        ]
+
+    async def _has_copy(self, done: BroadcastRecord, successor: VchannelRecord) -> bool:
+        request = GetReadPoint(pchannel=successor.pchannel, vcid=successor.vcid)
+        try:
+            point = await self._owners.call(successor.pchannel, lambda _: request)
+        except Refused as error:
+            text = f"the broadcast to {successor.name!r} has not begun: {error}"
+            raise _refused(ErrorCode.LATER, text) from None
+        return broadcasts.has_copy(done, successor, point.originals, point.created_tick)
 
     async def _targets(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
         """Return the partitions that these names stand for. Raises: Refused: NOT_FOUND, INVALID."""
@@ -306,12 +358,12 @@ class BroadcastManager:
     async def _load_channel(self, name: str) -> VchannelRecord | None:
         return (await self._records.load(VCHANNELS.key(name))).record
 
-    async def _follow(self, task: _Task) -> BroadcastInfo:
+    async def _follow(self, task: _Task) -> BroadcastRecord:
         await task.settled.wait()
         if task.error is not None:
             raise task.error
         assert task.record is not None
-        return _told(task.record)
+        return task.record
 
     # --- the steps of one broadcast ---
 
@@ -335,8 +387,12 @@ class BroadcastManager:
         for other in self._tasks.values():
             other.turn.set()
 
-    async def _begin(self, task: _Task, record: BroadcastRecord) -> None:
-        """Take the locks, an id and the key, then write the PENDING record, which begins it."""
+    async def _begin(self, task: _Task, record: BroadcastRecord, before: int) -> None:
+        """Take the locks, an id and the key, then write the PENDING record, which begins it.
+
+        Args:
+            before: the id of the broadcast that this one continues, or 0.
+        """
 
         def take(number: int) -> None:
             nonlocal record
@@ -349,7 +405,7 @@ class BroadcastManager:
                 await task.turn.wait()
             await self._stamps.check(needs_bucket=False)
             await self._ids.take(take)
-            if await self._take_key(record):
+            if await self._take_key(record, before):
                 task.store(await self._write_first(record))
         except (WoodpeckerError, Refused) as error:
             task.error = error
@@ -378,9 +434,9 @@ class BroadcastManager:
                 return await self._of_id(record.id)
             await backoff.pause()
 
-    async def _take_key(self, record: BroadcastRecord) -> bool:
-        """Point the key at this id. Return False if it belongs to a broadcast that has begun."""
-        key, wanted = BROADCAST_KEYS.key(record.key), BroadcastKey(id=record.id)
+    async def _take_key(self, record: BroadcastRecord, before: int) -> bool:
+        """Point the key at this id. Return False if it stands for another than ``before``."""
+        key, wanted = BROADCAST_KEYS.key(record.key), BroadcastKey(id=record.id, before=before)
         # Most keys are new, so this does not read first.
         seen: Seen[BroadcastKey] = Seen(record=None, version=None)
         while True:
@@ -388,12 +444,17 @@ class BroadcastManager:
             stored = await self._records.change(key, decide, seen=seen)
             if stored.record == wanted:
                 return True
-            # This comes before the read, or a record that is written in between would seem expired.
-            is_finished = broadcasts.is_finished(self._ids.counters, stored.record.id)
-            other = (await self._records.load(keys.broadcast(stored.record.id))).record
-            if not (is_finished if other is None else broadcasts.is_tombstone(other)):
-                return False
+            for number in takewhile(before.__ne__, broadcasts.ids_of(stored.record)):
+                if not await self._is_void(number):
+                    return False
             seen = Seen(record=stored.record, version=stored.version)
+
+    async def _is_void(self, number: int) -> bool:
+        """Return whether a broadcast has expired, or will never begin."""
+        # This comes before the read, or a record that is written in between would seem expired.
+        is_finished = broadcasts.is_finished(self._ids.counters, number)
+        record = (await self._records.load(keys.broadcast(number))).record
+        return is_finished if record is None else broadcasts.is_tombstone(record)
 
     async def _finish(self, task: _Task) -> None:
         """Bring a PENDING broadcast to DONE or PARKED, however long that takes."""
@@ -547,7 +608,7 @@ def _told(record: BroadcastRecord) -> BroadcastInfo:
         key=record.key,
         state=record.state,
         positions={
-            result.channel: Position(seq=result.seq, tick=result.tick)
+            result.channel: Position(seq=result.seq, tick=result.tick, term=result.term)
             for result in record.results
             if not result.skipped
         },

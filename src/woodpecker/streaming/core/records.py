@@ -291,6 +291,7 @@ class BroadcastResult:
     tick: int = -1
     skipped: str = ""  # why; "": it was written
     partition: int = -1  # its number in its channel; earlier versions did not store it
+    term: int = 0  # nor this, by which a leader knows a position that a restore has lost [C131]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -336,9 +337,13 @@ class BroadcastExpiry:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BroadcastKey:
-    """Which broadcast a caller's key stands for."""
+    """Which broadcast a caller's key stands for.
+
+    If that one has no record or never begins, the key stands for the id ``before``, if any [C890].
+    """
 
     id: int
+    before: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

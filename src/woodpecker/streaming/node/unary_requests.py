@@ -80,6 +80,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
         archived_bytes=archive.content_bytes,
         created_tick=channel.tick,
         tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
+        originals=leader.history.originals_of(request.vcid),
     )
 
 

@@ -58,6 +58,8 @@ class ReadPoint:
     archived_bytes: int = 0  # the part of them that is in its archive
     created_tick: int = 0  # tells it from channels of the same name; a restore keeps it
     tombstones_end: Position | None = None  # after the last tombstone that compaction has removed
+    # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
+    originals: dict[int, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

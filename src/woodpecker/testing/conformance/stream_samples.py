@@ -387,6 +387,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             archived_bytes=5,
             created_tick=4,
             tombstones_end=PLACE,
+            originals={3: 70},
         ),
     ),
     (

@@ -58,7 +58,7 @@ def may_be_cut_off(place: Position, point: Position) -> bool:
     """
     if place == Position(0):
         return False
-    # The position of a broadcast has no term, but ticks never decrease within one history.
+    # Older servers give a broadcast no term, but ticks never decrease within one history.
     return point.term - place.term >= LEAST_TERM_JUMP if point.term else point.tick > place.tick
 
 

@@ -12,6 +12,8 @@ each target -> the results, DONE -> the id is no longer listed -> locks freed.
 - A listed id without a record gets a tombstone: whoever wanted to begin under it finds that out.
 - [C825] Barriers, and broadcasts that share a resource, reach each partition in the order of their ids. From
   feature level 10 on, that replaces the locks, so all their other steps overlap.
+- [C890] A repeat of a key goes to the channels that have replaced its targets. It is a new broadcast
+  that starts with the results of the other targets, and takes the key over.
 """
 
 from __future__ import annotations
@@ -21,13 +23,16 @@ from dataclasses import replace
 from typing import Protocol, TypeVar
 
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastCopy
+from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.records import (
     BroadcastExpiry,
+    BroadcastKey,
     BroadcastRecord,
     BroadcastResult,
     BroadcastState,
     Counters,
     VchannelRecord,
+    partition_name,
     partition_number,
 )
 from woodpecker.streaming.core.values import Properties
@@ -98,6 +103,67 @@ def missing(record: BroadcastRecord) -> Sequence[tuple[str, int]]:
     return [target for target in record.targets if target[0] not in known]
 
 
+def ids_of(key: BroadcastKey) -> tuple[int, ...]:
+    """Return the ids that a key may stand for. The first that has begun and not expired counts."""
+    return (key.id, key.before) if key.before else (key.id,)
+
+
+def channel_of(target: VchannelRecord) -> str:
+    """Return the name of the channel that a partition belongs to."""
+    return target.topic or target.name
+
+
+def successors(done: BroadcastRecord, targets: Iterable[VchannelRecord]) -> list[VchannelRecord]:
+    """Return the partitions that have been created under the names of a broadcast's targets."""
+    vcids = dict(done.targets)
+    return [one for one in targets if one.vcid > vcids.get(one.name, one.vcid)]
+
+
+def has_copy(
+    done: BroadcastRecord,
+    successor: VchannelRecord,
+    originals: Mapping[int, int],
+    created_tick: int,
+) -> bool:
+    """Whether a successor was restored from a backup that has the broadcast.
+
+    Args:
+        originals, created_tick: as in the successor's read point.
+    """
+    result = next(one for one in done.results if one.channel == successor.name)
+    if result.skipped:
+        return False
+    if not originals:
+        # Versions up to 0.5.0 did not note where a backup ended. They never sent a second copy.
+        return is_restored(successor.pchannel) and 0 < created_tick <= result.tick
+    return result.seq < originals.get(dict(done.targets)[successor.name], 0)
+
+
+def continued(
+    done: BroadcastRecord, new: BroadcastRecord, targets: Sequence[VchannelRecord]
+) -> BroadcastRecord:
+    """Add the other results of ``done`` to ``new``, which goes to ``targets`` alone [C890]."""
+    replaced = {one.name for one in targets}
+    # A new channel may have fewer partitions than the deleted one.
+    counts = {one.name: one.partitions for one in targets if not one.topic}
+    results = tuple(
+        one for one in done.results if one.channel not in replaced and not _is_dropped(one, counts)
+    )
+    vcids, options = dict(done.targets), new.options
+    if options is not None and options.partitions:
+        options = replace(options, partitions=options.partitions + ((-1, 0),) * len(results))
+    kept = tuple((one.channel, vcids[one.channel]) for one in results)
+    return replace(new, targets=new.targets + kept, results=results, options=options)
+
+
+def _is_dropped(result: BroadcastResult, counts: Mapping[str, int]) -> bool:
+    channel = result.channel.rpartition(":")[0]
+    is_partition = result.partition > 0 and result.channel == partition_name(
+        channel, result.partition
+    )
+    return is_partition and channel in counts and result.partition >= counts[channel]
+
+
 def problem_of(properties: Properties) -> str:
     """Say why a broadcast cannot have these properties, or return ""."""
     size_bytes = sum(len(name) + len(value) for name, value in properties)
@@ -119,7 +185,7 @@ def partitions_of(targets: Sequence[VchannelRecord]) -> tuple[tuple[int, int], .
     """Return the ``partitions`` of a barrier's options."""
     channels: dict[str, int] = {}
     return tuple(
-        (channels.setdefault(one.topic or one.name, len(channels)), partition_number(one))
+        (channels.setdefault(channel_of(one), len(channels)), partition_number(one))
         for one in targets
     )
 

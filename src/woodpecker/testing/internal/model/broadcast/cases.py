@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from woodpecker.streaming.core.channels import broadcasts
 from woodpecker.streaming.core.records import Counters
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.broadcast.model import BroadcastModel, Rules, Setup
 from woodpecker.testing.internal.model.broadcast.order import Due, OrderModel, OrderRules
+from woodpecker.testing.internal.model.broadcast.repeats import RepeatModel
 
 CRASH = Setup(is_zombie=False)
 ZOMBIE = Setup()
@@ -35,6 +37,10 @@ def _order_world(barriers: int, coordinators: int) -> cases.World:
 def _order_mutant(name: str, rules: OrderRules) -> cases.Mutant:
     # Without a goal, only two orders that differ can catch it.
     return cases.Mutant(name=name, make=partial(OrderModel, 2, 2, rules))
+
+
+def _repeat_mutant(name: str, **rules: Any) -> cases.Mutant:
+    return cases.Mutant(name=name, make=partial(RepeatModel, **rules))
 
 
 def overtakes(waiting: Iterable[Due]) -> list[Due]:
@@ -70,6 +76,7 @@ WORLDS = (
     _world(Setup(elections=3, numbers=3)),
     _order_world(3, 1),
     _order_world(2, 2),
+    cases.World(name="channels that are created again", make=RepeatModel),
 )
 
 MUTANTS = (
@@ -90,6 +97,9 @@ MUTANTS = (
     _order_mutant("a barrier in flight holds back no other", OrderRules(waits_for_the_reply=False)),
     _order_mutant("a barrier begins before the takeover", OrderRules(takes_over_first=False)),
     _order_mutant("a replaced coordinator begins a barrier", OrderRules(buries=False)),
+    _repeat_mutant("a key outlives its channel", successors=lambda *_: []),
+    _repeat_mutant("a repeat forgets the other targets", continued=lambda _, new, __: new),
+    _repeat_mutant("a repeat that never begins frees the key", ids_of=lambda key: (key.id,)),
 )
 
 BROADCAST = cases.Part(name="broadcast", worlds=WORLDS, mutants=MUTANTS)
