@@ -99,8 +99,12 @@ class TestObjectsOnMinio(_OwnLeases):
             CloudObjectStore(patient_settings(url, **keys), RUNTIME), runtime
         )
 
+    @pytest.mark.xfail(strict=True, reason="it ignores If-Match for an absent object")
+    async def test_put_refuses_the_version_of_a_removed_key(self, store):
+        await super().test_put_refuses_the_version_of_a_removed_key(store)
+
     async def test_put_refuses_any_other_version(self, store):
-        """MinIO ignores If-Match for an absent object, but no record in a bucket is ever removed."""
+        """MinIO ignores If-Match for an absent object, so this tries only a record that exists."""
         first = await store.put("meta/a", b"one", expect=None)
         second = await store.put("meta/a", b"two", expect=first)
         for wrong in (first, None, "no version of this store", "0", ""):

@@ -26,7 +26,7 @@ from woodpecker.testing.servers.forbidding import ForbiddingProxy
 from woodpecker.testing.servers.gcs import GcsServer
 
 RUNTIME = SystemRuntime()
-# Woodpecker never deletes a record from a bucket, so it does not meet this fault of MinIO.
+# Woodpecker deletes only the records of expired broadcasts from a bucket, and allows for this there.
 IGNORES_IF_MATCH = pytest.mark.xfail(strict=True, reason="it ignores If-Match for an absent object")
 
 

@@ -487,7 +487,9 @@ class BroadcastManager:
         results = [one for one in outcomes.values() if isinstance(one, BroadcastResult)]
         faults = {name: str(one) for name, one in outcomes.items() if isinstance(one, Refused)}
         decide = partial(_settled, results=results, faults=faults)
-        seen = Seen(record=task.record, version=task.version)
+        # Leaders refuse a broadcast that a successor has finished. If its record has expired too,
+        # MinIO would ignore the version and bring it back parked, so this reads it first.
+        seen = None if faults else Seen(record=task.record, version=task.version)
         task.store(await self._records.change(keys.broadcast(task.number), decide, seen=seen))
 
     async def _release(self, record: BroadcastRecord) -> None:

@@ -25,7 +25,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     WoodpeckerError,
 )
-from woodpecker.metadata.base import Lease, MetadataStore
+from woodpecker.metadata.base import ANY_VERSION, Lease, MetadataStore
 from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], MetadataStore]
@@ -131,6 +131,33 @@ class MetadataStoreSuite(StoreFixtures):
         assert await store.get(KEY) is None
         with pytest.raises(Conflict):
             await store.remove(KEY, expect=second)
+
+    async def test_a_key_can_be_removed_by_its_version_or_else_by_any(
+        self, store: MetadataStore
+    ) -> None:
+        """This is how the records of expired broadcasts are removed [C828]."""
+        others = [f"{KEY}-longer", f"{KEY}s/below"]
+        for key in others:
+            await store.put(key, b"stays", expect=None)
+        version = await store.put(KEY, b"one", expect=None)
+        if self.removes:
+            with pytest.raises(Conflict):
+                await store.remove(KEY, expect=ANY_VERSION)
+            assert await store.remove(KEY, expect=version) is True
+        else:
+            assert await store.remove(KEY, expect=version) is False
+            assert await store.remove(KEY, expect=ANY_VERSION) is True
+            # Two coordinators may remove the same record.
+            assert await store.remove(KEY, expect=ANY_VERSION) is True
+        assert await store.get(KEY) is None
+        assert [one.key for one in await store.list(KEY)] == others
+
+    async def test_put_refuses_the_version_of_a_removed_key(self, store: MetadataStore) -> None:
+        version = await store.put(KEY, b"one", expect=None)
+        assert await store.remove(KEY, expect=version if self.removes else ANY_VERSION)
+        with pytest.raises(Conflict):
+            await store.put(KEY, b"two", expect=version)
+        assert await store.get(KEY) is None
 
     async def test_keys_and_values_out_of_bounds_are_refused(self, store: MetadataStore) -> None:
         for key in ("", "meta/ü", "meta/\n", "meta/", "/meta", "meta//x", "meta/" + "k" * 2000):

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from tests.unit.streaming.coordinator.kit import World
 
+from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import features
@@ -202,6 +204,28 @@ async def test_what_does_not_heal_is_parked_and_a_person_decides(has_locks) -> N
     assert (await waiting).state == "done"
     with pytest.raises(Refused, match="is done, not parked"):
         await world.ask(ResumeBroadcast(key="k"))
+    await world.stop()
+
+
+@on_virtual_time
+async def test_an_expired_broadcast_is_not_parked_in_a_store_that_ignores_the_version(monkeypatch):
+    """MinIO does so for an absent object. A key whose record came back parked would stay blocked."""
+    put = MemoryMetadata.put
+
+    async def like_minio(store, key, value, *, expect):
+        return await put(store, key, value, expect=expect if await store.get(key) else None)
+
+    world = await running()
+    world.nodes["n1"].before = refusing("a", ErrorCode.LATER)
+    call = world.runtime.spawn(world.ask(Broadcast(key="k", targets=["a"], payload=b"")), "call")
+    await world.sleep(1)
+    monkeypatch.setattr(MemoryMetadata, "put", like_minio)
+    seen = await world.records.load(keys.broadcast(1))
+    assert await world.records.remove(keys.broadcast(1), expect=seen.version)
+    world.nodes["n1"].before = refusing("a", ErrorCode.INVALID)
+    await world.sleep(10)
+    assert (await world.records.load(keys.broadcast(1))).record is None
+    await cancel_and_wait(call)
     await world.stop()
 
 
