@@ -38,7 +38,8 @@ def test_new_messages_are_retained_and_only_removed_ones_await_deletion():
 
 
 def test_a_disk_that_three_logs_fill_gives_one_finding():
-    topics = [Topic(name, "size", 600 * MB, 15 * MB, partitions=3) for name in "abc"]
+    # At half this rate, the disk is often full before any producer has to be slowed.
+    topics = [Topic(name, "size", 600 * MB, 30 * MB, partitions=3) for name in "abc"]
 
     async def work(_, client, __):
         async with asyncio.timeout(120):
