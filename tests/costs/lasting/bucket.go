@@ -342,8 +342,8 @@ func report() {
 	io.Copy(io.Discard, os.Stdin)
 	lock.Lock()
 	defer lock.Unlock()
-	fmt.Printf("The bucket got %d writes, %d listings and %d reads.\n",
-		requests["PUT"]+requests["POST"], requests["LIST"], requests["GET"]+requests["HEAD"])
+	fmt.Printf("The bucket got %d writes, %d listings and %d reads. %d MB did not fit into its memory.\n",
+		requests["PUT"]+requests["POST"], requests["LIST"], requests["GET"]+requests["HEAD"], fileSize/1e6)
 }
 
 func main() {

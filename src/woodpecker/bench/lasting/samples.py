@@ -73,7 +73,7 @@ def span_figures(samples: Sequence[Sample]) -> dict[str, float]:
     if busy := latency_figures([value for one in later for value in one.latencies]):
         found |= {"p50_ms": busy["p50_ms"], "p99_ms": busy["p99_ms"]}
     if quiet := latency_figures([value for one in later for value in one.quiet_latencies]):
-        found["quiet_p99_ms"] = quiet["p99_ms"]
+        found |= {"quiet_p50_ms": quiet["p50_ms"], "quiet_p99_ms": quiet["p99_ms"]}
     if "loop_probes" in known and (probes_s := _rate(samples, "loop_probes")):
         found["loop_lag_ms"] = _rate(samples, "loop_lag") / probes_s
     return found | {

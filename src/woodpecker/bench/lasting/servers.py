@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -16,7 +17,7 @@ from tempfile import TemporaryDirectory
 from woodpecker.bench.lasting.plan import LastingPlan
 from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import HOST, TRY_S, free_port, running, serving
+from woodpecker.bench.processes import HOST, TRY_S, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import WOODPECKER, as_arguments
@@ -35,6 +36,7 @@ from woodpecker.storage.cloud import CloudObjectStore
 
 MEMBERS, ASK_TIMEOUT_S = 3, 60.0
 SETTINGS = "WOODPECKER_TEST_SETTINGS"
+UNJOINED, SETTINGS_MODULE = "archive_unjoined_slices", "src/woodpecker/streaming/settings.py"
 # Each count is the sum of the metrics whose lines begin like this, after "woodpecker_".
 METRICS = {
     "debt": "stream_archive_backlog_bytes",
@@ -121,6 +123,9 @@ async def woodpecker(
     source = on_source(checkout)
     if plan.slice_bytes is not None:
         settings = f"{os.environ.get(SETTINGS, '')},archive_slice_bytes={plan.slice_bytes}"
+        # Releases without this setting join the slices of every log.
+        if checkout is None or UNJOINED in (checkout / SETTINGS_MODULE).read_text():
+            settings += f",{UNJOINED}=0"
         source += ["env", f"{SETTINGS}={settings}"]
     pids, http, addresses = [], [], {}
     async with AsyncExitStack() as stack:
@@ -137,7 +142,11 @@ async def woodpecker(
                 flags |= {"dir": str(scratch / str(number)), "journal-port": str(free_port())}
             argv = [*plan.wrapper, *command, "up", *as_arguments(flags), *plan.up_flags]
             started = serving(argv, None, scratch / f"up-{number}.log")
-            pids.append((await stack.enter_async_context(started)).pid)
+            process = await stack.enter_async_context(started)
+            pids.append(process.pid)
+            # In a bucket, a killed server would leave unfinished uploads behind.
+            if store.directory is not None:
+                stack.push_async_callback(kill, process)
         if plan.is_quorum:
             async with running([*command, "cluster", "mode", "quorum", "--yes"]) as switch:
                 await switch.communicate()
@@ -157,6 +166,9 @@ async def apache_kafka(target: Target, plan: LastingPlan) -> AsyncIterator[Serve
         async with kafka_server(folder, cache_directory(), settings=settings) as (address, pid):
             store = Target(folder.as_uri(), folder)
             yield Server(addresses={"kafka": address}, pids=[pid], store=store)
+            # An orderly stop would first sync what is about to be deleted.
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
 
 
 def _metrics(address: str) -> list[str]:

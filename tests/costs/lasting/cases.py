@@ -1,0 +1,56 @@
+"""The loads that ``compare.py`` runs, and the figures that it shows for each."""
+
+from dataclasses import dataclass, replace
+
+from woodpecker.bench.fleet.plan import FLEETS, Fleet
+from woodpecker.bench.lasting.plan import LOADS, Load
+
+BULK = (
+    "mb_s", "followed_mb_s", "archived_mb_s", "cpu_s_per_gb", "written_per_byte",
+    "fetched_per_byte", "log_read_per_byte", "peak_memory_mb", "quiet_p50_ms", "quiet_p99_ms",
+    "debt_mb", "slices", "client_cores",
+)  # fmt: skip
+READS = ("one_partition_mb_s", "one_partition_cpu_s_per_gb", "all_partitions_mb_s", "slices")
+FLEET = ("acked_s", "slowest_s", "p50_ms", "p99_ms", "light_p99_ms", "cores", "memory_mb")
+FAILOVER = ("whole_worst_p99_ms", "whole_recovered_s", "whole_p50_ms", "whole_memory_mb")
+
+
+@dataclass(frozen=True)
+class Case:
+    """``settings`` are test settings, which the server of every source tree gets."""
+
+    load: Load | Fleet
+    seconds: float
+    is_on_disk: bool = False
+    has_anchor: bool = False
+    keep_bytes: int | None = None
+    read_s: float = 0
+    settings: str = ""
+    shown: tuple[str, ...] = BULK
+
+
+ROWS, FLOOD = LOADS["rows"], replace(LOADS["keyed"], mb_s=0)
+OWN_LOG, STEADY = replace(ROWS, partitions=1, own_log=True), replace(FLOOD, mb_s=100)
+# A log that is not archived is steady within seconds. The others first free space after 30 s.
+CASES = {
+    "own-bucket": Case(OWN_LOG, 15, has_anchor=True),
+    "own-bucket-submit": Case(replace(OWN_LOG, call="submit"), 15, has_anchor=True),
+    "shards-bucket": Case(ROWS, 36),
+    "own-disk": Case(OWN_LOG, 15, is_on_disk=True),
+    "shards-disk": Case(ROWS, 36, is_on_disk=True),
+    "flood-disk": Case(FLOOD, 36, is_on_disk=True, has_anchor=True),
+    "flood-bucket": Case(FLOOD, 36),
+    "steady-bucket": Case(STEADY, 36),
+    "keep-4": Case(replace(FLOOD, partitions=4), 120, is_on_disk=True, keep_bytes=10**10),
+    "keep-32": Case(FLOOD, 120, is_on_disk=True, keep_bytes=10**10),
+    "wide": Case(replace(FLOOD, partitions=1000), 90, is_on_disk=True),
+    "steady-disk": Case(STEADY, 36, is_on_disk=True),
+    # A release that joins all slices has joined most of these by the time they are read.
+    "catch-up": Case(STEADY, 30, read_s=3, settings="archive_slice_bytes=32000000", shown=READS),
+    "ordinary": Case(replace(FLEETS["ordinary"], every_s=5), 15, shown=FLEET),
+    "overload": Case(replace(FLEETS["overload"], every_s=5), 30, shown=FLEET),
+    "crowd": Case(FLEETS["crowd"], 120, is_on_disk=True, shown=FLEET),
+    "failover": Case(
+        replace(FLEETS["failover"], idle=100, kill_at_s=6, every_s=2), 40, shown=FAILOVER
+    ),
+}
