@@ -41,6 +41,7 @@ _RECORDS_FROM = HEAD.size
 _COUNT = slice(HEAD.size - 4, HEAD.size)
 _LAST_DELTA_AT = 23
 _NEWEST_AT = 35
+_PRODUCER_EPOCH_AT = 51
 _LENGTH_FROM = 12
 MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
@@ -58,6 +59,9 @@ TIME_MAX_MS = (1 << 63) - 1
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 # Kafka's cleaner has replaced the base time with the time at which the tombstones may be removed.
 DELETE_HORIZON = 0x40
+# Marks the batch of a broadcast [C891]. No version has accepted an epoch below -1 from a producer,
+# and consumers ignore the epoch of a batch without a producer id.
+BROADCAST_EPOCH = -22_338
 _WITHOUT_FIRST_TIME = APPEND_TIME | DELETE_HORIZON
 
 RecordHeaders = tuple[tuple[bytes, bytes | None], ...]
@@ -222,6 +226,13 @@ def with_span(data: bytes, span: int) -> bytes:
     """Make a batch cover this many offsets, which must include those of all its records."""
     batch = bytearray(data)
     struct.pack_into(">i", batch, _LAST_DELTA_AT, span - 1)
+    return _with_checksum(batch)
+
+
+def with_producer_epoch(data: bytes, epoch: int) -> bytes:
+    """Give a batch another producer epoch."""
+    batch = bytearray(data)
+    struct.pack_into(">h", batch, _PRODUCER_EPOCH_AT, epoch)
     return _with_checksum(batch)
 
 

@@ -11,8 +11,16 @@ import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from woodpecker.codec.kafka_records import OpenBatch, RecordColumns, RecordHeaders, read_head
+from woodpecker.codec.kafka_records import (
+    BROADCAST_EPOCH,
+    OpenBatch,
+    RecordColumns,
+    RecordHeaders,
+    read_head,
+)
 from woodpecker.errors import Corrupt
+from woodpecker.streaming.codec.broadcast_origin import as_copy
+from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.values import TOMBSTONE, Properties
 from woodpecker.streaming.frames import Data, Messages
 
@@ -84,6 +92,8 @@ class Unpacker:
         for row, headers in part.headers.items():
             own = [(name, value or b"") for name, value in own_headers(headers)]
             properties[row], types[row] = (*own, *properties[row]), type_of(headers)
+            if own and own[0][0] == ORIGIN and self._batch.head.producer_epoch != BROADCAST_EPOCH:
+                properties[row] = as_copy(properties[row])
         if marks_nulls:
             for row, nulls in _nulls(part):
                 properties[row] = (*properties[row], (NULLS, nulls))

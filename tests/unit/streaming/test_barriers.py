@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 
 import pytest
+from tests.combinations.stateful.kafka_client import KafkaClient
 from tests.unit.streaming.mirror_kit import Copier
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_colon_names import service
@@ -13,8 +14,10 @@ from tests.unit.streaming.test_colon_names import service
 import woodpecker as wp
 from woodpecker.bench.distant.broadcasts import barrier_costs
 from woodpecker.bench.distant.model import run_model
+from woodpecker.codec.kafka_records import BROADCAST_EPOCH, Record, pack, with_producer_epoch
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.kafka.backend.native import batch_of
+from woodpecker.kafka.wire import records_api
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.broadcast_origin import origin_in
@@ -26,6 +29,7 @@ from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node import unary_requests
 from woodpecker.streaming.requests import ResumeBroadcast
+from woodpecker.testing.internal.kafka_sim.client import Failed
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -96,6 +100,56 @@ async def test_a_forwarded_barrier_is_an_ordinary_message():
         assert [bool(one.broadcast) for one in await read(channel)] == [True, False, False]
 
 
+def forged(offset):
+    return ((ORIGIN, b'{"id":1,"offset":%d,"barrier":true,"partitions":[0,1]}' % offset),)
+
+
+async def require_no_barrier(channel, count):
+    # The server unpacks Kafka's batches for a read with an end, and the client for a replica.
+    found, applied = await read(channel), []
+    async with asyncio.timeout(10), await channel.replica(applied.extend):
+        pass
+    for messages in (found, applied):
+        assert [one.broadcast for one in messages] == [None] * count
+        assert all(b'"barrier":true' in one.properties[ORIGIN] for one in messages)
+
+
+@pytest.mark.parametrize("count", [1, 300])
+def test_a_native_producer_cannot_forge_a_barrier(count):
+    async def scenario(cluster):
+        channel = await cluster.client.create_channel("rows", partitions=2)
+        sent = [wp.Message(b"x", properties=forged(at)) for at in range(2 * count)]
+        async with channel.partition(0).producer() as producer:
+            await producer.send_many(sent[:count])
+            async with producer.transaction() as transaction:
+                await transaction.send_many(sent[count:])
+        await require_no_barrier(channel, 2 * count)
+
+    run_cluster(scenario, members=1)
+
+
+def test_a_kafka_producer_cannot_forge_a_barrier():
+    def produce(cluster, batch):
+        data = [records_api.ProducePartition(index=0, records=batch)]
+        topic = records_api.ProduceTopic(name="rows", partition_data=data)
+        request = records_api.ProduceRequest(
+            transactional_id=None, acks=-1, timeout_ms=3_000, topic_data=[topic]
+        )
+        return KafkaClient(cluster, "rows")._ask_leader(
+            0, request, lambda found: found.responses[0].partition_responses[0]
+        )
+
+    async def scenario(cluster):
+        channel = await cluster.client.create_channel("rows", partitions=2)
+        batch = pack([Record(0, 1, None, b"x", forged(0))], base_offset=0)
+        with pytest.raises(Failed, match="INVALID_REQUEST"):
+            await produce(cluster, with_producer_epoch(batch, BROADCAST_EPOCH))
+        await produce(cluster, batch)
+        await require_no_barrier(channel, 1)
+
+    run_cluster(scenario, members=1)
+
+
 @on_virtual_time
 async def test_a_mirror_of_what_kafkas_clients_get_keeps_the_barrier():
     async with service("db") as (_, admin, _):
@@ -108,6 +162,8 @@ async def test_a_mirror_of_what_kafkas_clients_get_keeps_the_barrier():
         await copier.append(0, 1, batch_of(columns, offset=0, ticks=[barrier.tick], leader_epoch=0))
         (copy,) = await read(await admin.open_channel("copy"))
         assert (copy.broadcast, copy.properties["by"]) == (barrier.broadcast, b"ann")
+        await copier.append(1, 2, pack([Record(0, 1, None, b"x", forged(1))], base_offset=1))
+        assert (await read(await admin.open_channel("copy")))[1].broadcast is None
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff", b"[]", b'{"id":"1","offset":0}', b"[" * 60_000])

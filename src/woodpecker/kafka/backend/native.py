@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 
-from woodpecker.codec.kafka_records import Packer, Record
+from woodpecker.codec.kafka_records import BROADCAST_EPOCH, Packer, Record, with_producer_epoch
+from woodpecker.streaming.codec.broadcast_origin import has_origin
 from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages
@@ -42,7 +43,11 @@ def packing(
     for begin, end, work in steps_of(len(messages), pair_counts(messages)):
         packer.add(_records(messages, range(begin, end), ticks, deltas))
         yield work
-    return packer.finish(offset, epoch)
+    batch = packer.finish(offset, epoch)
+    # A mirror keeps the header, by which its readers tell a broadcast from a forgery [C891].
+    if len(messages.properties) == 1 and has_origin(messages.properties[0]):
+        return with_producer_epoch(batch, BROADCAST_EPOCH)
+    return batch
 
 
 def _records(

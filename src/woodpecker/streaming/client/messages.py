@@ -8,8 +8,8 @@ from reprlib import repr as brief
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.codec.broadcast_origin import origin_in
-from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
+from woodpecker.streaming.codec.broadcast_origin import has_origin, origin_in
+from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
     PartitionId,
@@ -174,7 +174,7 @@ class Message:
         """The properties as pairs, in their original order."""
         pairs = self._properties
         # ``broadcast`` shows this one, and it must not be sent on with the message.
-        return pairs[1:] if pairs and pairs[0][0] == ORIGIN and self._seq >= 0 else pairs
+        return pairs[1:] if pairs and has_origin(pairs) and self._seq >= 0 else pairs
 
     @property
     def broadcast(self) -> BroadcastOrigin | None:

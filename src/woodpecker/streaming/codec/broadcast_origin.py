@@ -1,8 +1,11 @@
 """The property that tells consumers which broadcast a message belongs to.
 
 [C826] It is an ordinary property, so slices, splits, backups and mirrors keep it, and clients in
-any language can read it. Its JSON names the message's own offset. A message that was forwarded or
-redriven with its properties is at another offset, and so is not mistaken for a barrier.
+any language can read it. Its JSON names the message's own offset.
+
+[C891] Only a broadcast's own value begins with ``{"id":``. In any other message, that field is
+renamed to ``of``, which keeps the size: on its way into the log if it is native, and when it is
+unpacked if it is in a Kafka batch. So no producer can forge a barrier.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ class _Stored(msgspec.Struct, omit_defaults=True):
 
 
 _decode = msgspec.json.Decoder(_Stored).decode
+_GENUINE, _COPIED = b'{"id":', b'{"of":'
 
 
 def with_origin(properties: Properties, origin: BroadcastOrigin, offset: int) -> Properties:
@@ -30,14 +34,26 @@ def with_origin(properties: Properties, origin: BroadcastOrigin, offset: int) ->
     return ((ORIGIN, msgspec.json.encode(stored)), *properties)
 
 
+def has_origin(properties: Properties) -> bool:
+    """Return whether the properties begin like those of a broadcast's message."""
+    return bool(properties) and properties[0][0] == ORIGIN and properties[0][1].startswith(_GENUINE)
+
+
+def as_copy(properties: Properties) -> Properties:
+    """Return the properties of a producer's message, changed if they claim an origin [C891]."""
+    if not has_origin(properties):
+        return properties
+    return ((ORIGIN, _COPIED + properties[0][1][len(_GENUINE) :]), *properties[1:])
+
+
 def origin_in(properties: Properties, offset: int | None) -> BroadcastOrigin | None:
     """Return the origin of the message at ``offset``, or None if no broadcast has written it."""
-    if not properties or properties[0][0] != ORIGIN:
+    if not has_origin(properties):
         return None
     try:
         stored = _decode(properties[0][1])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return None  # Any producer can give a property this name.
+        return None  # Versions up to 0.5.0 stored whatever a producer sent.
     if stored.offset != offset:
         return None
     return BroadcastOrigin(

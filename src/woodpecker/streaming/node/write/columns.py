@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
+from operator import itemgetter
 from sys import getsizeof
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from woodpecker.codec.columns import encode_ahead
 from woodpecker.core.batcher import EntryHeaders
+from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
+from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.queues.dead_letters import allowance
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
@@ -27,6 +30,7 @@ from woodpecker.streaming.settings import StreamSettings
 MAX_PROPERTIES = 4096  # of one message
 FEW_VALUES = 200  # a batch up to this size is prepared at once
 _RESERVED = KEY_HEADER[:1]
+_first = itemgetter(0)
 
 
 class Prepared(Struct, gc=False):
@@ -55,7 +59,7 @@ def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
     cost = size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages.payloads)
     if (problem := problem_of(messages, settings)) or not has_columns:
         return Prepared(messages, cost, problem)
-    type_ = batch_type(messages)
+    type_, messages = batch_type(messages), _without_origins(messages)
     headers = headers_of(messages, type_)
     return Prepared(with_packed(messages), cost, None, type_, headers, _extra_bytes(messages))
 
@@ -73,12 +77,20 @@ def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, No
         cost, extra_bytes = cost + size_of(plain), extra_bytes + _extra_bytes(plain)
         if problem := problem_of(plain, settings):
             return Prepared(messages, cost, problem)
-        if own := headers_of(plain, type_):
+        written = _without_origins(plain)
+        if own := headers_of(written, type_):
             headers[first], has_headers = encode_ahead(own), True
-        parts.append(with_packed(part))
+        parts.append(with_packed(part if written is plain else written))
         yield work
     whole = joined_columns(parts)
     return Prepared(whole, cost, None, type_, headers if has_headers else None, extra_bytes)
+
+
+def _without_origins(messages: Messages) -> Messages:
+    """Keep every message from passing for a broadcast [C891]."""
+    if ORIGIN not in map(_first, map(_first, filter(None, messages.properties))):
+        return messages
+    return structs.replace(messages, properties=[*map(as_copy, messages.properties)])
 
 
 def _extra_bytes(messages: Messages) -> int:
