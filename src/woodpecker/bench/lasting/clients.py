@@ -156,9 +156,9 @@ def _consume_with_kafka(client: _Client) -> None:
         }
     )
     unread = set(range(job.load.partitions))
-    consumer.assign(
-        [library.TopicPartition(job.topic, n, library.OFFSET_BEGINNING) for n in unread]
-    )
+    # librdkafka asks for each partition's start in a request of its own, and only then fetches.
+    start = 0 if job.role == "follow" else library.OFFSET_BEGINNING
+    consumer.assign([library.TopicPartition(job.topic, n, start) for n in unread])
     while unread and not 0 < job.seconds < progress.seconds:
         messages = []
         for message in consumer.consume(1000, STEP_S):
