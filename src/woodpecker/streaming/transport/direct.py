@@ -14,6 +14,7 @@ from contextlib import suppress
 from struct import Struct
 from typing import cast
 
+from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.host.sockets import keep_alive, unsent_bytes
 from woodpecker.streaming.core.memory import SMALL_BYTES
 from woodpecker.streaming.ports import FrameMemory
@@ -22,6 +23,7 @@ _LENGTH = Struct(">I")
 _LENGTH_BYTES = _LENGTH.size
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # sizes of the receive buffer
 FLOOD_BYTES = 256 << 10  # the size to which a client's buffer grows for many small frames
+POOLED_BYTES = 256 << 10  # a smaller buffer is cleared faster than the pool finds one
 JOINED_BYTES = 64 << 10  # up to this size, a copy costs less than a system call
 HELD_BYTES = 4 << 10  # small frames may wait for the next one, up to this total
 IDLE_S = 5
@@ -88,7 +90,9 @@ class Direct(asyncio.BufferedProtocol):
 
     def _replace_buffer(self, size_bytes: int) -> None:
         held = self._buffer[self._start : self._end]
-        self._buffer = memoryview(bytearray(max(size_bytes, len(held)) + LEAST_BYTES))
+        size_bytes = max(size_bytes, len(held)) + LEAST_BYTES
+        is_large = size_bytes >= POOLED_BYTES
+        self._buffer = BUFFERS.take(size_bytes) if is_large else memoryview(bytearray(size_bytes))
         self._buffer[: len(held)] = held
         self._start, self._end = 0, len(held)
 
@@ -101,7 +105,10 @@ class Direct(asyncio.BufferedProtocol):
         await self._writable.wait()
         transport = self._open()
         head, self._unsent = self._unsent + _LENGTH.pack(len(frame)), b""
-        if len(frame) > JOINED_BYTES:
+        if len(frame) > JOINED_BYTES and not isinstance(transport, asyncio.Transport):
+            # Unlike asyncio, uvloop sends both with one system call and without a copy.
+            transport.writelines((head, memoryview(frame)))
+        elif len(frame) > JOINED_BYTES:
             transport.write(head)
             transport.write(memoryview(frame))
         elif has_more and len(head) + len(frame) <= HELD_BYTES:

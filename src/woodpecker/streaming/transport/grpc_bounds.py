@@ -28,15 +28,20 @@ Inner = dict[int, Any]  # by field number, a nested message's ``Inner``, or None
 
 
 class Parser:
-    """Parses untrusted bytes into messages of one type."""
+    """Parses untrusted bytes into messages of one type.
 
-    def __init__(self, message: type[Message]) -> None:
+    Args:
+        value_bytes: the least that a value takes. A message too short for too many is not counted.
+    """
+
+    def __init__(self, message: type[Message], value_bytes: int = 1) -> None:
         self._message = message
+        self._value_bytes = value_bytes
         self._inner = inner_of(message.DESCRIPTOR)
 
     def __call__(self, data: bytes | memoryview, *, is_counted: bool = False) -> Message:
         """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
-        if len(data) > VALUES_MAX and not is_counted:
+        if len(data) > VALUES_MAX * self._value_bytes and not is_counted:
             check_values(data, self._inner)
         try:
             return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
@@ -45,7 +50,7 @@ class Parser:
 
     def in_steps(self, data: bytes | memoryview) -> Generator[int, None, Message]:
         """Do the same as a call, and yield the work of each step."""
-        if len(data) > VALUES_MAX:
+        if len(data) > VALUES_MAX * self._value_bytes:
             # The copy cannot change between the steps.
             yield from _checking(data := bytes(data), self._inner, VALUES_MAX)
         return self(data, is_counted=True)

@@ -97,6 +97,7 @@ _run = deque[Any](maxlen=0).extend  # exhausts an iterator
 TAG_BITS = 3
 LENGTH_DELIMITED = 2  # wire type
 PAYLOADS = 1  # number of the field in ``Messages``
+CONSUMER = 1  # number of the field in ``Data``
 
 
 def varint(value: int) -> bytes:
@@ -151,6 +152,13 @@ def pieces_of(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> l
         size_bytes += len(before) - len(others)
         parts.insert(0, before)
     return parts
+
+
+def with_consumer(data: bytes, consumer: int) -> bytes:
+    """Return an encoded ``Data`` frame for another consumer. In protobuf, a field's last value wins."""
+    begin = next(at for at in range(1, len(data)) if data[at] < 128) + 1
+    own = varint(CONSUMER << TAG_BITS) + varint(consumer % (1 << 64))
+    return b"".join((data[:1], varint(len(data) - begin + len(own)), memoryview(data)[begin:], own))
 
 
 def _named() -> dict[str, type[Any]]:
@@ -496,7 +504,9 @@ class FrameCodec:
 
     def __init__(self, wrapper: Descriptor) -> None:
         self.message: type[Message] = GetMessageClass(wrapper)
-        self._parse = Parser(self.message)
+        # A value takes a tag and a byte, unless it is packed. A producer packs only the counts of
+        # properties, which become objects only if each has its payload.
+        self._parse = Parser(self.message, 2 if wrapper.name == "ProduceUp" else 1)
         self._name = wrapper.name
         self._puts: dict[type[Any], tuple[str, Put, bool]] = {}
         self._numbers: dict[str, int] = {}

@@ -51,6 +51,7 @@ from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
 from woodpecker.streaming.transport.grpc_trial import MakeServer, choose_server, plain_server
 from woodpecker.streaming.transport.services import Services, StreamKind, ended, failed
+from woodpecker.streaming.transport.shared_data import SharedData
 
 # gRPC reports a cancelled call first as closed by its client, and a moment later as cancelled.
 CLOSE_PAUSE_MS = 50
@@ -82,6 +83,7 @@ class GrpcServer:
         self._services = Services()
         self._tasks = TaskSet(runtime)
         self._encoding_work = WorkBudget()
+        self._data = SharedData(STREAMS[StreamKind.CONSUME].down)
         self._ends: dict[int, _ServerEnd] = {}
         self._streams: Counter[str] = Counter()  # by connection
         self._sessions = TokenSessions(runtime)
@@ -145,6 +147,7 @@ class GrpcServer:
         for end in list(self._ends.values()):
             end.cut()
         await cancel_and_wait(*self._tasks)
+        self._data.forget()
         await self._direct.close()
         await self._server.stop(GOODBYE_S)
 
@@ -224,7 +227,8 @@ class GrpcServer:
         route = GrpcRoute(context, self.settings, is_client=False)
         down, up = STREAMS[kind].down, STREAMS[kind].up
         budgets = self._encoding_work, WorkBudget(self._services.scheduler)
-        pipes = FramePipes(kind, down.encode_or_steps, up.read, up.reading, budgets)
+        encode = self._data.encode if kind is StreamKind.CONSUME else down.encode_or_steps
+        pipes = FramePipes(kind, encode, up.read, up.reading, budgets)
         end = _ServerEnd(route, pipes, kind, self.settings.request_ms)
         headers: Any = context.invocation_metadata() or ()
         # Only Woodpecker's own client sends this header, and it does so for every stream.

@@ -1,0 +1,86 @@
+"""A batch is encoded once for its consumers, and each of them gets its own frame."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from tests.unit.streaming.node.test_dense_native import columns
+
+from woodpecker.streaming import frames
+from woodpecker.streaming.core.steps import at_once
+from woodpecker.streaming.transport import grpc_bounds, shared_data
+from woodpecker.streaming.transport.grpc_frames import STREAMS
+from woodpecker.streaming.transport.services import StreamKind
+from woodpecker.testing.virtual import on_virtual_time
+
+CODEC = STREAMS[StreamKind.CONSUME].down
+CONSUMERS = (7, 7, 0, 1, 300, -1, 1 << 62)
+
+
+class Counting:
+    def __init__(self):
+        self.calls = 0
+
+    def encode_or_steps(self, frame):
+        self.calls += 1
+        return CODEC.encode_or_steps(frame)
+
+
+def a_frame(count, size_bytes, **more):
+    messages = frames.Messages(payloads=[b"%*d" % (size_bytes, at) for at in range(count)], **more)
+    return frames.Data(
+        consumer=7, seqs=range(500, 500 + count), ticks=range(count), messages=messages,
+        cost_bytes=count * (size_bytes + 64),
+    )  # fmt: skip
+
+
+def as_received(frame):
+    return CODEC.read(CODEC.encode(frame))
+
+
+@pytest.mark.parametrize("size_bytes", [100, 3_000])
+@on_virtual_time
+async def test_each_consumer_gets_its_number_and_the_frame_is_soon_dropped(size_bytes):
+    shared, frame = shared_data.SharedData(codec := Counting()), a_frame(256, size_bytes)
+    for consumer in CONSUMERS:
+        own = replace(frame, consumer=consumer)
+        assert CODEC.read(shared.encode(own)) == as_received(own)
+    assert codec.calls == 1
+    await asyncio.sleep(2 * shared_data.KEPT_S)
+    assert shared._last is None
+
+
+@on_virtual_time
+async def test_the_same_messages_at_another_place_are_encoded_again():
+    shared, frame = shared_data.SharedData(CODEC), a_frame(256, 100)
+    for change in ({}, {"more": True}, {"term": 2}, {"seqs": range(256)}, {"offset": 3}):
+        assert CODEC.read(shared.encode(own := replace(frame, **change))) == as_received(own)
+    shared.forget()
+
+
+@on_virtual_time
+async def test_streams_share_the_steps_of_a_dense_batch():
+    shared, frame = shared_data.SharedData(CODEC), a_frame(1_000, 1, **columns(1_000))
+    first, second = shared.encode(frame), shared.encode(other := replace(frame, consumer=8))
+    next(first)
+    assert CODEC.read(at_once(second)) == as_received(other)
+    with pytest.raises(StopIteration) as end:
+        next(first)
+    assert CODEC.read(end.value.value) == as_received(frame)
+    shared.forget()
+
+
+@on_virtual_time
+async def test_every_stream_meets_the_error_of_shared_steps():
+    shared, frame = shared_data.SharedData(CODEC), a_frame(3_000, 1, types=[1] * 3_000)
+    for steps in [shared.encode(frame), shared.encode(frame)]:
+        with pytest.raises(TypeError):
+            at_once(steps)
+    shared.forget()
+
+
+def test_the_values_of_a_merged_batch_are_not_counted(monkeypatch):
+    monkeypatch.setattr(grpc_bounds, "_count", None)
+    codec, messages = STREAMS[StreamKind.PRODUCE].up, a_frame(1_024, 4_096).messages
+    data = codec.encode(frames.Batch(session=1, sequence=2, vcid=3, messages=messages))
+    assert list(at_once(codec.reading(data)).messages.payloads) == messages.payloads
