@@ -7,6 +7,7 @@ from tests.unit.streaming.client.test_shared import a_channel
 
 import woodpecker as wp
 from woodpecker.streaming.client.write import session
+from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
 from woodpecker.testing.virtual import on_virtual_time
 
 LIMIT, LARGEST, COUNT = 10_000, 7_000, 30
@@ -48,3 +49,27 @@ async def test_ready_makes_room_for_one_message_only(monkeypatch):
         producer.submit(bytes(LARGEST))
         with pytest.raises(wp.Overloaded):
             producer.submit(bytes(LARGEST))
+
+
+@pytest.mark.parametrize("submits", [False, True])
+@on_virtual_time
+async def test_a_new_call_does_not_pass_one_that_has_just_been_given_room(submits):
+    room, order = ByteSemaphore(100), []
+
+    async def enter(name):
+        await room.enter(10)
+        order.append(name)
+
+    assert room.take(100)
+    waiting = asyncio.create_task(enter("first"))
+    await asyncio.sleep(0)
+    room.leave(100)
+    if submits:
+        assert not room.take_or_refuse(10)
+        await room.ready()
+        assert room.take_or_refuse(10)
+        order.append("second")
+    else:
+        await enter("second")
+    await waiting
+    assert order == ["first", "second"]

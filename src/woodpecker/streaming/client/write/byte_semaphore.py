@@ -18,11 +18,13 @@ class ByteSemaphore:
         self.taken_bytes = 0
         self._refused_bytes = 0  # the largest item refused since the last call of ``ready``
         self._is_promised = False
-        self._line: deque[tuple[int, asyncio.Future[None]]] = deque()
+        # Each waiter's size, its turn, and whether it has an item to queue.
+        self._line: deque[tuple[int, asyncio.Future[None], bool]] = deque()
+        self._admitted = 0  # the waiters with an item that have their bytes, but have not run yet
 
     def take(self, size_bytes: int) -> bool:
         """Acquire the bytes without waiting. Return False if they do not fit or others wait."""
-        if self._line or not self._has(size_bytes):
+        if self._line or self._admitted or not self._has(size_bytes):
             return False
         self.taken_bytes += size_bytes
         return True
@@ -31,7 +33,7 @@ class ByteSemaphore:
         """Do the same as ``take``, but keep a promise, or else note the size for ``ready``."""
         if self.take(size_bytes):
             return True
-        if self._is_promised and not self._line:
+        if self._is_promised and not self.is_contended:
             self._is_promised = False
             self.taken_bytes += size_bytes
             return True
@@ -41,7 +43,7 @@ class ByteSemaphore:
     @property
     def is_contended(self) -> bool:
         """Whether others wait, whom no item may overtake."""
-        return bool(self._line)
+        return bool(self._line or self._admitted)
 
     def promise(self) -> None:
         """Let the next item that does not fit in anyway, unless others are waiting by then."""
@@ -50,17 +52,17 @@ class ByteSemaphore:
     async def ready(self) -> None:
         """Wait until the largest refused item would fit, and nobody else waits."""
         size_bytes, self._refused_bytes = self._refused_bytes, 0
-        await self.enter(size_bytes)
+        await self.enter(size_bytes, has_item=False)
         self.leave(size_bytes)
-        while self._line:
-            await self.enter(0)
+        while self.is_contended:
+            await self.enter(0, has_item=False)
 
-    async def enter(self, size_bytes: int) -> None:
+    async def enter(self, size_bytes: int, *, has_item: bool = True) -> None:
         """Acquire the bytes, waiting in line if needed. Cancellation: nothing is acquired."""
         if self.take(size_bytes):
             return
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        ticket = (size_bytes, turn)
+        ticket = (size_bytes, turn, has_item)
         self._line.append(ticket)
         try:
             await turn
@@ -69,12 +71,20 @@ class ByteSemaphore:
                 self._line.remove(ticket)
                 self._let_in()
             else:
+                self._admitted -= has_item
                 self.leave(size_bytes)
             raise
+        self._admitted -= has_item
+        self._let_in()
 
     def leave(self, size_bytes: int) -> None:
         """Release the bytes."""
         self.taken_bytes -= size_bytes
+        self._let_in()
+
+    def resize(self, limit_bytes: int) -> None:
+        """Change the limit. What is taken stays, even if it exceeds the new one."""
+        self.limit_bytes = limit_bytes
         self._let_in()
 
     def open_up(self) -> None:
@@ -90,7 +100,8 @@ class ByteSemaphore:
             self._admit()
 
     def _admit(self) -> None:
-        size_bytes, turn = self._line.popleft()
+        size_bytes, turn, has_item = self._line.popleft()
+        self._admitted += has_item
         self.taken_bytes += size_bytes
         # A waiter that has just been cancelled releases the bytes itself.
         if not turn.done():
