@@ -542,9 +542,9 @@ class Channel(Shown):
         )
         return ChannelReplica(self._portal.call(inner.open()), self._portal)
 
-    def producer(self, name: str | None = None) -> Producer:
+    def producer(self, name: str | None = None, *, queue_max_bytes: int | None = None) -> Producer:
         """Return a producer to use in ``with``. See ``woodpecker.streaming.Channel.producer``."""
-        return Producer(self._inner.producer(name), self._portal)
+        return Producer(self._inner.producer(name, queue_max_bytes=queue_max_bytes), self._portal)
 
     @overload
     def consume(

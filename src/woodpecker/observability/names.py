@@ -215,6 +215,12 @@ class Gauge(Name):
         ("pchannel",),
         "what producers are told: 0 no limit, 1 slower, 2 nothing now",
     )
+    STREAM_EXTRA_CREDIT = (
+        "stream_extra_credit_bytes",
+        "bytes",
+        ("pchannel",),
+        "what busy native clients together may have in flight beyond the usual 16 MiB each",
+    )
     STREAM_TXN_OPEN = "stream_txn_open", "transactions", ("pchannel",), "open transactions"
     KAFKA_TXN_OLDEST = (
         "kafka_txn_oldest_ms",

@@ -195,17 +195,22 @@ class Channel(ChannelAdmin):
             raise InvalidRequest("a message without a key can go to any partition: give a key")
         return partition_of(data, self.partitions)
 
-    def producer(self, name: str | None = None) -> Producer:
+    def producer(self, name: str | None = None, *, queue_max_bytes: int | None = None) -> Producer:
         """Return a producer for this channel, to use in ``async with``.
 
         Args:
             name: A name for the producer. Opening a named producer fences any earlier producer with
                 the same name in the partitions of this handle, and aborts its open transactions
                 there. A producer without a name fences nobody.
+            queue_max_bytes: How much may wait for an acknowledgement in each partition. By default
+                that is 32 MiB, and up to 80 MiB while a log in a bucket needs more in flight.
+        Raises:
+            InvalidRequest: An argument is invalid.
         """
         if self._layout.is_whole:
-            return PartitionedProducer(self._env, self._lanes, self._layout, name)
-        return PartitionProducer(self._env, self._lanes.produce(self.pchannel), self._layout, name)
+            return PartitionedProducer(self._env, self._lanes, self._layout, name, queue_max_bytes)
+        lane = self._lanes.produce(self.pchannel)
+        return PartitionProducer(self._env, lane, self._layout, name, queue_max_bytes)
 
     @overload
     def consume(

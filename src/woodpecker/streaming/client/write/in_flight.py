@@ -16,6 +16,7 @@ flight until it gets a response.
 - A batch whose outcome is still unknown at its deadline can stay in flight as an *orphan*, for
   which no caller waits. It keeps its number, so C1 and C2 still order it and write it at most once.
   It is sent again only when a later batch needs it out of the way, and never in a new session.
+- Drafts that have had to wait for room may leave as one batch, by the rules of ``merging.py``.
 - A transaction that has lost a batch loses all its later batches except the abort, so that no part
   of it is ever committed.
 """
@@ -27,12 +28,13 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import field
 from enum import Enum, auto
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Any
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
+from woodpecker.streaming.client.write.merging import MergeLimits, traits_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.frames import Batch
 
@@ -87,6 +89,11 @@ class Draft:
         self.size_bytes += other.size_bytes
         self.commit = other.commit
         self.is_open = other.is_open and self.size_bytes < CUT_BYTES
+
+    @property
+    def may_merge(self) -> bool:
+        """Whether it was never sent, and is stored outside a transaction [C901]."""
+        return self.sequence < 0 and self.txn == NO_TXN and not self.ephemeral
 
     def frame(self, session: int, vcid: int, grant_tick: int) -> Batch:
         """Return the frame in which this draft is sent."""
@@ -153,6 +160,8 @@ class InFlightWindow:
         self.ephemerals: deque[Draft] = deque()  # sent; their responses come in order
         self.expected = 0  # the next sequence number to be acknowledged
         self.is_forgotten = False  # start a new session once all responses are in
+        self.is_behind = False  # the waiting drafts have found the window or the credit full
+        self.accepted_bytes = 0  # since the leader last said to wait
         self._next = 0
         self._hole_at: int | None = None  # the lowest sequence number that was dropped
         self._broken: set[int] = set()  # transactions that lost a batch
@@ -257,15 +266,52 @@ class InFlightWindow:
         if self._is_throttled and (self.ephemerals or now_ms < self._paused_until_ms):
             return None
         if len(self.ephemerals if head.ephemeral else self.flying) >= IN_FLIGHT:
+            self.is_behind = True
             return None
         is_closed = not head.is_open or len(self.waiting) > 1
         return head if is_closed or not (self.flying or self.ephemerals) else None
+
+    def merge(self, head: Draft, limits: MergeLimits) -> list[tuple[int, Draft]]:
+        """Add the drafts that follow to the next one, just before it is sent [C901].
+
+        Returns: each added draft, whose waiters the caller must move, and the index of its first
+            message in ``head``.
+        """
+        if not head.may_merge or head.size_bytes >= limits.size_bytes:
+            return []
+        keys, frame_bytes = traits_of(head.messages, head.size_bytes)
+        latest_ms, count = head.deadline_ms + limits.slack_ms, len(head.messages)
+        added: list[tuple[int, Draft]] = []
+        for draft in islice(self.waiting, 1, None):
+            if (
+                keys is None
+                or not draft.may_merge
+                or draft.deadline_ms > latest_ms
+                or count + len(draft.messages) > limits.messages
+                or frame_bytes + draft.size_bytes > limits.size_bytes
+            ):
+                break
+            own = traits_of(draft.messages, draft.size_bytes)
+            frame_bytes += own.frame_bytes
+            if own.keys is not keys or frame_bytes > limits.size_bytes:
+                break
+            added.append((count, draft))
+            count += len(draft.messages)
+        for _, draft in added:
+            del self.waiting[1]
+            head.messages += draft.messages
+            head.size_bytes += draft.size_bytes
+            head.deadline_ms = draft.deadline_ms
+            head.is_submitted |= draft.is_submitted
+        return added
 
     def sent(self, draft: Draft) -> None:
         """Mark the draft as sent, and give it a sequence number if it needs one."""
         if draft.sequence < 0:
             self.waiting.popleft()
             draft.is_open = False
+            if not self.waiting:
+                self.is_behind = False
             if draft.ephemeral:
                 self.ephemerals.append(draft)
             else:
@@ -295,6 +341,7 @@ class InFlightWindow:
             return None
         self.flying.popleft()
         self.expected = sequence + 1
+        self.accepted_bytes += draft.size_bytes
         if draft.abort:
             self._broken.discard(draft.txn)
         return draft
@@ -322,6 +369,7 @@ class InFlightWindow:
         if refusal.kind is ErrorCode.UNKNOWN:
             draft.was_cut = True
         elif refusal.kind in WAITING:
+            self.accepted_bytes = 0
             self._paused_until_ms = now_ms + (refusal.after_ms or RETRY_MS)
         elif refusal.kind is ErrorCode.GAP and draft is self.flying[0]:
             self._paused_until_ms = max(self._paused_until_ms, now_ms + RETRY_MS)

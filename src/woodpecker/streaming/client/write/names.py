@@ -45,9 +45,10 @@ class PartitionProducer(Producer):
     """The producer of a handle to one partition."""
 
     def __init__(
-        self, env: Environment, lane: ProduceLane, layout: Layout, name: str | None
-    ) -> None:
-        super().__init__(env, lane, layout.first, name)
+        self, env: Environment, lane: ProduceLane, layout: Layout, name: str | None,
+        queue_max_bytes: int | None = None,
+    ) -> None:  # fmt: skip
+        super().__init__(env, lane, layout.first, name, queue_max_bytes)
         self._layout = layout
 
     async def open(self) -> Self:

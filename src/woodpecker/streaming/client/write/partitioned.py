@@ -31,8 +31,12 @@ class PartitionedProducer(Producer):
     It is itself the producer of partition 0, so a channel with one partition pays nothing for it.
     """
 
-    def __init__(self, env: Environment, lanes: Lanes, layout: Layout, name: str | None) -> None:
-        super().__init__(env, lanes.produce(layout.first.pchannel), layout.first, name)
+    def __init__(
+        self, env: Environment, lanes: Lanes, layout: Layout, name: str | None,
+        queue_max_bytes: int | None = None,
+    ) -> None:  # fmt: skip
+        lane = lanes.produce(layout.first.pchannel)
+        super().__init__(env, lane, layout.first, name, queue_max_bytes)
         self._lanes = lanes
         self._layout = layout
         self._parts: list[Producer] = [self]
@@ -83,6 +87,7 @@ class PartitionedProducer(Producer):
                     self._lanes.produce(info.pchannel),
                     info,
                     self.name and numbered(self.name, number),
+                    self._queue_max_bytes,
                 )
                 for number, info in enumerate(infos, len(self._parts))
             ]

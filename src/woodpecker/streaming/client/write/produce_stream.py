@@ -17,7 +17,8 @@ from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.connection.routing import Route
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.client.write.in_flight import RETRY_MS, BatchVerdict, Draft
+from woodpecker.streaming.client.write import merging
+from woodpecker.streaming.client.write.in_flight import CUT_BYTES, RETRY_MS, BatchVerdict, Draft
 from woodpecker.streaming.client.write.session import AttachState, ProducerSession
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import (
@@ -54,6 +55,11 @@ class _Link:
         # This limits the unanswered bytes, but a single batch may always be sent.
         self.credit_bytes = ready.credit_bytes
         self.rate_bytes_s = ready.rate_bytes_s
+        # A batch within both limits has no message that is too large. 0 stands for no limit.
+        self.batch_max_bytes = min(
+            ready.batch_max_bytes or merging.MOST_BYTES,
+            ready.message_max_bytes or merging.MOST_BYTES,
+        )
         self.out_bytes = 0
         self.next_at_ms = 0.0  # when the rate allows the next new batch
         # Once this is set, nothing more is sent, and the link only waits for responses.
@@ -65,13 +71,27 @@ class _Link:
         self.out_bytes += size_bytes
         self._out.setdefault(session, deque()).append(size_bytes)
 
-    def answered(self, session: int) -> None:
-        """Release the credit of this session's oldest batch, even if nobody waits for it now."""
-        sizes = self._out.get(session)
+    def answered(self, session: int) -> int:
+        """Release the credit of this session's oldest batch, even if nobody waits for it now.
+
+        Returns: the session's part of the credit, which it shares with the others that use some.
+        """
+        sizes, own_bytes = self._out.get(session), self.credit_bytes // (len(self._out) or 1)
         if sizes:
             self.out_bytes -= sizes.popleft()
         if not sizes:
             self._out.pop(session, None)
+        return own_bytes
+
+    def merged_bytes(self, session: ProducerSession) -> int:
+        """Return the size up to which a session's next batch may grow."""
+        size_bytes = merging.merged_bytes(
+            credit_bytes=self.credit_bytes,
+            rate_bytes_s=self.rate_bytes_s,
+            accepted_bytes=session.window.accepted_bytes,
+            least_bytes=CUT_BYTES,
+        )
+        return min(size_bytes, self.batch_max_bytes)
 
     def leave(self, refusal: Refusal) -> None:
         """Stop sending on this stream, and remember the first reason."""
@@ -252,12 +272,19 @@ class ProduceLane:
                 if pause_ms > 0:
                     pauses.append(pause_ms)
                 continue
-            wait_ms = self._wait_ms(link, draft, now_ms)
+            window = session.window
+            is_merging = window.is_behind and len(window.waiting) > 1 and draft.may_merge
+            merged_bytes = link.merged_bytes(session) if is_merging else 0
+            wait_ms = self._wait_ms(link, draft, merged_bytes, now_ms)
+            if wait_ms is None and window.waiting:
+                window.is_behind = True
             if wait_ms is None or wait_ms > 0:
                 return None, min([*pauses, *([] if wait_ms is None else [wait_ms])], default=None)
             del self._dirty[number]
             # Move the session to the back, so that the sessions take turns.
             self._dirty[number] = None
+            if is_merging:
+                session.merge(draft, self._merge_limits(merged_bytes))
             return self._launch(link, session, draft, now_ms), None
         return None, min(pauses, default=None)
 
@@ -273,9 +300,14 @@ class ProduceLane:
             pauses.append(left_ms)
         return left_ms <= 0
 
-    def _wait_ms(self, link: _Link, draft: Draft, now_ms: float) -> float | None:
+    def _merge_limits(self, size_bytes: int) -> merging.MergeLimits:
+        count = min(merging.MOST_MESSAGES, self._env.settings.batch_max_messages)
+        return merging.MergeLimits(size_bytes, count, self._env.timeout_ms * merging.DEADLINE_SHARE)
+
+    def _wait_ms(self, link: _Link, draft: Draft, merged_bytes: int, now_ms: float) -> float | None:
         """Return the delay before this batch may be sent, or None if it must wait for credit."""
-        if link.out_bytes and link.out_bytes + draft.size_bytes > link.credit_bytes:
+        out_bytes = link.out_bytes
+        if out_bytes and out_bytes + max(draft.size_bytes, merged_bytes) > link.credit_bytes:
             return None
         is_new = draft.sequence < 0
         return max(0.0, link.next_at_ms - now_ms) if is_new and link.rate_bytes_s > 0 else 0.0
@@ -315,10 +347,12 @@ class ProduceLane:
                 raise Refused(moved(link.entry))
 
     def _on_ack(self, link: _Link, ack: Ack) -> None:
-        link.answered(ack.session)
+        credit_bytes = link.answered(ack.session)
         session = self._sessions.get(ack.session)
         if session is None:
             return
+        if credit_bytes != session.credit_bytes:
+            session.follow_credit(credit_bytes)
         draft = session.window.on_ack(ack.sequence)
         if draft is not None:
             self._route.worked()

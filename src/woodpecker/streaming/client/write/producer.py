@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from reprlib import repr as brief
 from types import TracebackType
 from typing import Any, Self
 
@@ -62,8 +63,16 @@ class Producer:
     """
 
     def __init__(
-        self, env: Environment, lane: ProduceLane, info: ChannelInfo, name: str | None
-    ) -> None:
+        self, env: Environment, lane: ProduceLane, info: ChannelInfo, name: str | None,
+        queue_max_bytes: int | None = None,
+    ) -> None:  # fmt: skip
+        if queue_max_bytes is not None and (
+            type(queue_max_bytes) is not int or queue_max_bytes < 1
+        ):
+            raise InvalidRequest(
+                f"queue_max_bytes is a positive int, not {brief(queue_max_bytes)}; None lets the "
+                "queue follow what the server allows"
+            )
         if name is not None and not (isinstance(name, str) and name):
             raise InvalidRequest(
                 f"a producer's name is a non-empty str, not {name!r}; None is for one without a name"
@@ -74,6 +83,7 @@ class Producer:
         self._env = env
         self._lane = lane
         self._info = info
+        self._queue_max_bytes = queue_max_bytes
         self._session: ProducerSession | None = None
         self._is_closed = False
         # With several partitions, this returns the producer for a message's partition.
@@ -111,6 +121,8 @@ class Producer:
             return self
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session, session.origin = session, origin_of(self._info)
+        if self._queue_max_bytes is not None:
+            session.limit_queue(self._queue_max_bytes)
         self._env.senders.add(session)
         try:
             async with asyncio.timeout(self._env.timeout_ms / 1000):

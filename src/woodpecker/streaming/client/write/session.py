@@ -13,12 +13,15 @@ from woodpecker.streaming.client.connection.failures import as_error, unknown, u
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
-from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft, InFlightWindow
+from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
+from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position, position_in, positions
 from woodpecker.streaming.frames import Ack, Attach, Attached
 
 QUEUE_BYTES = 32 << 20
+# The queue grows by as much as a session's credit exceeds this, up to what its batches can hold.
+USUAL_CREDIT_BYTES, USABLE_CREDIT_BYTES = 16 << 20, IN_FLIGHT * MOST_BYTES
 
 Result = Position | list[Position] | None
 
@@ -57,6 +60,30 @@ class Waiter:
             self.future.set_exception(copy(error))
             # Retrieve the exception, so that asyncio logs nothing if the caller ignores it.
             self.future.exception()
+
+
+class Merged:
+    """The waiters of a draft whose messages now begin at the index ``first`` of another."""
+
+    __slots__ = ("_first", "_waiters")
+
+    def __init__(self, waiters: list[Waiter | Flush], first: int) -> None:
+        self._waiters = waiters
+        self._first = first
+
+    def resolve(self, draft: Draft, ack: Ack, term: int, origin: PartitionId) -> None:
+        """Give them the response for the messages from theirs on."""
+        own = Ack(
+            session=ack.session, sequence=ack.sequence, seq=ack.seq + self._first,
+            tick=ack.tick + self._first, count=ack.count - self._first, low=ack.low,
+        )  # fmt: skip
+        for waiter in self._waiters:
+            waiter.resolve(draft, own, term, origin)
+
+    def fail(self, error: WoodpeckerError) -> None:
+        """Fail them all."""
+        for waiter in self._waiters:
+            waiter.fail(error)
 
 
 class Flush:
@@ -105,6 +132,7 @@ class ProducerSession:
         origin: that of the positions which it returns. Its producer adds the partition's number.
         ended_by: the error that every later call raises, or None while the session is open.
         wake: tells its present lane that it may have something to send.
+        credit_bytes: its part of the stream's credit, when it last got an ack.
     """
 
     def __init__(
@@ -128,6 +156,8 @@ class ProducerSession:
         self.standing = AttachState.AWAY
         self.window = InFlightWindow()
         self.room = ByteSemaphore(QUEUE_BYTES)
+        self.credit_bytes = 0
+        self._follows_credit = True
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
         self.transactions: set[int] = set()  # the open transactions that have a batch
@@ -154,6 +184,11 @@ class ProducerSession:
         return sum(len(draft.messages) for draft in self.window.drafts())
 
     # --- called by the producer ---
+
+    def limit_queue(self, limit_bytes: int) -> None:
+        """Give the queue a size that the user has chosen, whatever the credit is."""
+        self._follows_credit = False
+        self.room.resize(limit_bytes)
 
     def check(self) -> None:
         """Raise the error that ended this producer, if it has ended."""
@@ -295,6 +330,18 @@ class ProducerSession:
             return None
         text = "a batch was abandoned while later ones were in flight on a stream that broke"
         return Refusal(kind=ErrorCode.INVALID, message=text)
+
+    def follow_credit(self, credit_bytes: int) -> None:
+        """Let the queue hold what may be in flight, and enough for the next batches."""
+        self.credit_bytes = credit_bytes
+        if self._follows_credit:
+            extra_bytes = min(credit_bytes, USABLE_CREDIT_BYTES) - USUAL_CREDIT_BYTES
+            self.room.resize(QUEUE_BYTES + max(0, extra_bytes))
+
+    def merge(self, head: Draft, limits: MergeLimits) -> None:
+        """Let the next draft take along those that wait behind it [C901]."""
+        for first, added in self.window.merge(head, limits):
+            head.waiters.append(Merged(added.waiters, first))
 
     def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
         """Release the bytes of an acknowledged draft, and resolve its waiters."""

@@ -160,7 +160,9 @@ class Upkeep:
             leader.sequencer.adjust_clock(leader.context.clock.agreed_us)
             self.bytes_s, before = leader.written_bytes - before, leader.written_bytes
             self.uncheckpointed_bytes = leader.written_bytes - self._saved_bytes
-            loads = loads_of(leader, self.uncheckpointed_bytes, self._checkpoint_bytes)
+            # No checkpoint can cover the last second yet, so that says nothing about their speed.
+            overdue_bytes = self.uncheckpointed_bytes - self.bytes_s
+            loads = loads_of(leader, overdue_bytes, self._checkpoint_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             leader.sweep_sessions()
             self._count_sessions(leader.session_room)
@@ -218,6 +220,7 @@ class Upkeep:
         if not leader.counts.is_silent:
             leader.counts.show_archive(leader.archive.figures, leader.archive.written_bytes)
             leader.counts.show_disk(leader.disk.status, leader.disk.reserve_bytes)
+            leader.counts.show_credit(leader.credits.extra_bytes)
             leader.counts.show(
                 leader.sequencer.fold,
                 leader.sequencer.ticks,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -55,7 +56,7 @@ from woodpecker.streaming.node.write.columns import (
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.ports import Stream
 
-# The limit for one stream's unanswered requests, and separately for its unsent responses.
+# The usual limit for one stream's unanswered requests [C900], and that for its unsent responses.
 CREDIT_BYTES = 16 << 20
 LATER_MS = 100
 PRODUCER_MAX_CHARS = 200
@@ -92,6 +93,9 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._memory = memory
         self._sessions: dict[int, _Session] = {}
         self._unanswered_bytes = 0
+        self._credit_bytes = CREDIT_BYTES
+        # The credit is reviewed at each response that leaves more than this unanswered.
+        self._reviewed_from_bytes = CREDIT_BYTES // 2
         self._answered = asyncio.Event()
         self._is_closing = False
         self._is_queued = False
@@ -120,6 +124,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 self._memory.on_delay = int
             if self._standing_in is not None:
                 self._standing_in.cancel()
+            self._reviewed_from_bytes = sys.maxsize
+            self._leader.credits.forget(self._client)
             await cancel_and_wait(self._receiving, self._proving)
 
     # --- notifications from the leader ---
@@ -144,9 +150,11 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 # An idle stream must not keep its last frame, which may be large.
                 del frame
                 continue
-            while self._unanswered_bytes > CREDIT_BYTES:
+            while self._unanswered_bytes > self._credit_bytes:
                 self._answered.clear()
                 await self._answered.wait()
+                # The client may have sent this within a credit that has since shrunk.
+                self._keep_all_alive()
             # A client that does not read its responses must not make the outbox grow.
             await self._outbox.wait_below(CREDIT_BYTES)
             match frame:
@@ -170,7 +178,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         if (
             type(frame) is not frames.Batch
             or not (self._scheduler.has_room or self._prepaid_us)
-            or self._unanswered_bytes > CREDIT_BYTES
+            or self._unanswered_bytes > self._credit_bytes
             or self._outbox.size_bytes >= CREDIT_BYTES
             or self._channel_authorizer.problem(Action.WRITE, leader.sequencer.fold, frame.vcid)
         ):
@@ -242,6 +250,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
 
         def answer(refusal: Refusal | None) -> None:
             self._unanswered_bytes -= cost
+            if self._unanswered_bytes > self._reviewed_from_bytes:
+                self._review_credit()
             self._outbox.put(say() if refusal is None else _refused(session, sequence, refusal))
             if self._unanswered_bytes + cost > CREDIT_BYTES:
                 self._answered.set()
@@ -249,6 +259,18 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 self._close_if_answered()
 
         return answer
+
+    def _review_credit(self) -> None:
+        """Tell the client if its credit has changed [C900]."""
+        leader = self._leader
+        credit_bytes = leader.credits.review(
+            self._client, self._unanswered_bytes, CREDIT_BYTES,
+            written_bytes=leader.written_bytes, is_slowed=bool(leader.rate.frame_value),
+        )  # fmt: skip
+        self._reviewed_from_bytes = CREDIT_BYTES // 2 if credit_bytes is None else -1
+        if by_bytes := (credit_bytes or CREDIT_BYTES) - self._credit_bytes:
+            self._credit_bytes += by_bytes
+            self._outbox.put(frames.Credit(size_bytes=by_bytes))
 
     def _refuse(self, session: int, sequence: int, refusal: Refusal, cost: int = 0) -> None:
         """Queue a refusal behind the responses to all earlier requests."""

@@ -2,7 +2,8 @@
 
 This model runs the client's real ``InFlightWindow``. Its leader only keeps the promises that
 ``model.py`` checks: it recognizes a repeat by its number [C4], and an expired session stays
-expired [C8]. Message ``n`` is a batch of its own, and its deadline is the time ``n``.
+expired [C8]. Message ``n`` is a draft of its own, and its deadline is the time ``n``. In some worlds,
+the drafts that wait may leave as one batch [C901].
 """
 
 from __future__ import annotations
@@ -19,23 +20,24 @@ from woodpecker.streaming.client.write.in_flight import (
     Draft,
     InFlightWindow,
 )
+from woodpecker.streaming.client.write.merging import MergeLimits
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 
 MESSAGES = 3
-# A draft carries the number of its message as its size.
+# The size of a draft has bit n set if it holds message n, so merged drafts add up to their union.
 _DRAFT_FIELDS = ("size_bytes", "deadline_ms", "sequence", "is_out", "was_cut", "is_orphan")
 _WINDOW_FIELDS = ("expected", "is_forgotten", "_next", "_hole_at")
 _of_draft, _of_window = attrgetter(*_DRAFT_FIELDS), attrgetter(*_WINDOW_FIELDS)
 
 
 class Frame(NamedTuple):
-    """One attempt to write a message."""
+    """One attempt to write some messages."""
 
     session: int
     sequence: int
-    message: int
+    messages: tuple[int, ...]
 
 
 class State(NamedTuple):
@@ -43,6 +45,7 @@ class State(NamedTuple):
 
     breaks: int
     refusals: tuple[ErrorCode, ...]  # each of these may happen once
+    merges: bool = False
     window: tuple[Any, ...] = ()  # empty once the producer has ended
     session: int = 0
     expired: int = -1  # the leader refuses all sessions up to this one
@@ -72,11 +75,11 @@ class OrphanModel(Model[State]):
     def starts(self) -> list[State]:
         window = self._new_window()
         for message in range(MESSAGES):
-            window.put(Draft(messages=[], size_bytes=message, deadline_ms=message))
+            window.put(Draft(messages=[], size_bytes=1 << message, deadline_ms=message))
         return [_continued(self._start, window)]
 
     def fault(self, state: State) -> str | None:
-        stored = [frame.message for frame in state.log]
+        stored = [message for frame in state.log for message in frame.messages]
         if stored != sorted(set(stored)):
             return f"messages are repeated or out of order: {stored}"
         if not state.acknowledged.issubset(stored):
@@ -113,9 +116,16 @@ class OrphanModel(Model[State]):
         if window.is_forgotten and window.is_quiet:
             window.begin(0)
             yield "a session begins", _continued(state._replace(session=state.session + 1), window)
-        elif draft := window.next_draft(RETRY_MS):
+            return
+        # The first limit lets nothing merge, and each of the others one more message.
+        for bits in range(MESSAGES + 1 if state.merges else 1):
+            window = self._window_in(state)
+            if not (draft := window.next_draft(RETRY_MS)):
+                return
+            if bits and not window.merge(draft, MergeLimits((1 << bits) - 1, MESSAGES, MESSAGES)):
+                continue
             window.sent(draft)
-            frame = Frame(state.session, draft.sequence, draft.size_bytes)
+            frame = Frame(state.session, draft.sequence, _messages_of(draft))
             after = state._replace(stream=(*state.stream, frame))
             yield f"{frame} is sent", _continued(after, window)
 
@@ -142,7 +152,7 @@ class OrphanModel(Model[State]):
             state = _written(state, frame)
         window = self._window_in(state)
         if draft := window.on_ack(frame.sequence):
-            state = state._replace(acknowledged=state.acknowledged | {draft.size_bytes})
+            state = state._replace(acknowledged=state.acknowledged.union(_messages_of(draft)))
         yield f"{frame} is acknowledged", _continued(state, window)
 
     def _refuse(self, state: State, frame: Frame, kind: ErrorCode) -> tuple[str, State]:
@@ -155,6 +165,10 @@ class OrphanModel(Model[State]):
         return f"{frame} is refused with {kind.name}", after
 
 
+def _messages_of(draft: Draft) -> tuple[int, ...]:
+    return tuple(message for message in range(MESSAGES) if draft.size_bytes >> message & 1)
+
+
 def _written(state: State, frame: Frame) -> State:
     return state._replace(log=(*state.log, frame), delayed=state.delayed - {frame})
 
@@ -164,8 +178,8 @@ def _cut(state: State, breaks: int) -> State:
 
 
 def _failed(state: State, drafts: list[Draft]) -> State:
-    certain = {one.size_bytes for one in drafts if not (one.is_out or one.was_cut or one.is_orphan)}
-    return state._replace(not_written=state.not_written | certain)
+    certain = [one for one in drafts if not (one.is_out or one.was_cut or one.is_orphan)]
+    return state._replace(not_written=state.not_written.union(*map(_messages_of, certain)))
 
 
 def _ended(state: State, window: InFlightWindow) -> State:
@@ -215,11 +229,29 @@ class _IgnoresUnanswered(InFlightWindow):
         return self.is_forgotten
 
 
+class _MergesIntoRepeat(InFlightWindow):
+    def merge(self, head: Draft, limits: MergeLimits) -> list[tuple[int, Draft]]:
+        if head.sequence < 0 or head is not self.flying[-1] or not self.waiting:
+            return super().merge(head, limits)
+        head.size_bytes += (added := self.waiting.popleft()).size_bytes
+        return [(0, added)]
+
+
+class _SplitsAfterBreak(InFlightWindow):
+    def on_break(self) -> list[Draft]:
+        if self.flying and (last := self.flying[-1]).size_bytes.bit_count() > 1:
+            last.size_bytes -= (bit := 1 << last.size_bytes.bit_length() - 1)
+            self.waiting.appendleft(Draft(messages=[], size_bytes=bit, deadline_ms=MESSAGES))
+        return super().on_break()
+
+
+_MERGING = State(breaks=1, refusals=(ErrorCode.LATER, ErrorCode.INVALID), merges=True)
 _BUSY = State(breaks=2, refusals=(ErrorCode.LATER,))
 _REFUSING = State(breaks=2, refusals=(ErrorCode.EXPIRED, ErrorCode.INVALID))
 WORLDS = (
     cases.World(name="timeouts and a busy leader", make=partial(OrphanModel, _BUSY)),
     cases.World(name="timeouts, an expiry and a refusal", make=partial(OrphanModel, _REFUSING)),
+    cases.World(name="timeouts and merged calls", make=partial(OrphanModel, _MERGING)),
 )
 MUTANTS = tuple(
     cases.Mutant(name=name, make=partial(OrphanModel, start, window))
@@ -229,5 +261,7 @@ MUTANTS = tuple(
         ("an orphan is sent again in a new session", _REFUSING, _ResendsInNewSession),
         ("an expiry settles batches that are no orphans", _REFUSING, _ExpirySettlesAll),
         ("a session with a hole is left before its orphan is answered", _BUSY, _IgnoresUnanswered),
+        ("waiting calls join a batch that is sent again", _MERGING, _MergesIntoRepeat),
+        ("a merged batch is split after its stream broke", _MERGING, _SplitsAfterBreak),
     )
 )

@@ -1,0 +1,36 @@
+"""How many bytes a leader lets one Produce stream have unanswered.
+
+[C900] Every stream has the usual credit. That cannot fill the window of a log in a bucket, so the
+streams that use theirs share what the log's queue can hold, which grows with that window. They leave
+a part of the queue to lighter producers, give way to whatever else is queued, and get no more than
+the log writes in less than a second.
+"""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.write.admission import SPARED_SHARE
+
+# On a slow link, a wider credit would only make everybody wait longer.
+LONGEST_QUEUE_S = 0.75
+STEP_BYTES = 2 << 20  # smaller changes are not worth a frame
+
+
+def is_busy(unanswered_bytes: int, usual_bytes: int, *, was_busy: bool) -> bool:
+    """Return whether a stream uses enough of its credit to get a share of the queue."""
+    return unanswered_bytes > usual_bytes // (4 if was_busy else 2)
+
+
+def shared_bytes(*, queue_bytes: int, borrowed_bytes: int, written_bytes_s: float) -> int:
+    """Return what the busy streams of a log may have unanswered together.
+
+    Args:
+        borrowed_bytes: what the log's window has got from the budget of memory.
+    """
+    room_bytes = queue_bytes * (1 - SPARED_SHARE) + borrowed_bytes
+    return int(min(room_bytes, written_bytes_s * LONGEST_QUEUE_S))
+
+
+def credit_of(usual_bytes: int, shared: int, *, streams: int, others_bytes: int) -> int:
+    """Return the credit of one of the busy ``streams``, while others have queued ``others_bytes``."""
+    own_bytes = min(shared // streams, shared - others_bytes)
+    return usual_bytes + max(0, own_bytes - usual_bytes) // STEP_BYTES * STEP_BYTES
