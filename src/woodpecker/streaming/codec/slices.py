@@ -11,7 +11,9 @@ slices, one after another. Nothing reads the vcid, which in a restored channel i
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator, Iterator, Sequence
+from functools import lru_cache
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
@@ -33,6 +35,8 @@ TRANSACTION = 1  # a native transaction, or a large message that was joined: pos
 KAFKA = 2  # a record batch, which is the only payload: position (seq, i), tick
 _ARRAY_16, _ARRAY_32 = 0xDC, 0xDD  # msgpack's headers of arrays with more than 15 items
 _OVERHEAD_BYTES = 48  # roughly what an entry takes beyond its messages
+# From this average size on, it is cheaper to handle payloads one by one than to copy them again.
+SHARED_PAYLOAD_BYTES = 1000
 
 if TYPE_CHECKING:
     _Row = Properties
@@ -111,12 +115,15 @@ def _rows(column: PackedProperties) -> list[msgspec.Raw]:
 _encode = msgspec.msgpack.Encoder(enc_hook=_rows).encode
 _decode_block = msgspec.msgpack.Decoder(list[Entry]).decode
 _decode_index = msgspec.msgpack.Decoder(tuple[int, list[BlockInfo]]).decode
-_PROPERTIES = attrgetter("properties")
+_PAYLOADS, _PROPERTIES = attrgetter("payloads"), attrgetter("properties")
 _NEWEST, _MESSAGES = attrgetter("newest_ms"), attrgetter("messages")
 
 
 class SliceWriter:
     """Builds one slice in memory from entries that are added in order.
+
+    Large payloads are not copied unless they are compressed. They become parts of the slice as they
+    are, so their only copy is the one into the archive object.
 
     Attributes:
         content_bytes: the size of the messages so far.
@@ -132,7 +139,7 @@ class SliceWriter:
         self._block_bytes = block_bytes
         self._compression = compression
         self._entries: list[Entry] = []
-        self._blocks: list[bytes] = []
+        self._parts: list[bytes] = []
         self._index: list[BlockInfo] = []
         self._stored_bytes = 0
         self._first = (0, 0, 0)  # offset, seq and tick
@@ -158,7 +165,7 @@ class SliceWriter:
         if self._entries:
             self._cut_block()
         index = MAGIC + bytes((FORMAT,)) + _encode((self.vcid, self._index))
-        parts, self._blocks, last = [index, *self._blocks], [], self._index[-1]
+        parts, self._parts, last = [index, *self._parts], [], self._index[-1]
         stored = Slice(
             token=token,
             at=at,
@@ -182,26 +189,76 @@ class SliceWriter:
         entries, self._entries = self._entries, []
         if not self._index:
             self._first = entries[0].offset, entries[0].seq, entries[0].tick
-        raw = _encode(entries)
-        data, compression = _packed(raw, self._compression)
+        payloads = sum(map(len, map(_PAYLOADS, entries)))
+        is_large = self.size_bytes - self._stored_bytes >= payloads * SHARED_PAYLOAD_BYTES
+        if is_large and self._compression == NONE:
+            parts, compression = _parts_of(entries), NONE
+            raw_bytes = size_bytes = sum(map(len, parts))
+        else:
+            raw = _encode(entries)
+            data, compression = _packed(raw, self._compression)
+            parts, raw_bytes, size_bytes = [data], len(raw), len(data)
         last = entries[-1]
         self._end_index = 1 if last.kind == PLAIN else last.span
         self._index.append(
             BlockInfo(
                 at=self._stored_bytes,
-                size_bytes=len(data),
-                raw_bytes=len(raw),
+                size_bytes=size_bytes,
+                raw_bytes=raw_bytes,
                 compression=compression,
-                digest=xxh3_64_intdigest(data),
+                digest=_digest_of(parts),
                 end_offset=last.end_offset,
                 end_seq=last.end_seq,
                 last_tick=last.last_tick,
                 newest_ms=max(map(_NEWEST, entries)),
             )
         )
-        self._blocks.append(data)
+        self._parts += parts
         self._messages += sum(map(_MESSAGES, entries))
-        self.size_bytes = self._stored_bytes = self._stored_bytes + len(data)
+        self.size_bytes = self._stored_bytes = self._stored_bytes + size_bytes
+
+
+def _parts_of(entries: Sequence[Entry]) -> list[bytes]:
+    """Return ``_encode(entries)`` in parts, of which every second one is a payload itself."""
+    parts: list[bytes] = []
+    between = _array_header(len(entries))
+    for entry in entries:
+        payloads = entry.payloads
+        # An entry is an array of 15 fields, of which the payloads are the eleventh.
+        fields = structs.astuple(entry)
+        between += b"\x9f" + _encode(fields[:10])[1:] + _array_header(len(payloads))
+        if len(payloads) == 1:
+            parts += between + _bytes_header(len(payloads[0])), payloads[0]
+            between = b""
+        elif payloads:
+            pairs = [b""] * (2 * len(payloads))
+            pairs[::2], pairs[1::2] = map(_bytes_header, map(len, payloads)), payloads
+            pairs[0], between = between + pairs[0], b""
+            parts += pairs
+        between += _encode(fields[11:])[1:]
+    parts.append(between)
+    return parts
+
+
+def _array_header(items: int) -> bytes:
+    if items < 16:
+        return bytes((0x90 | items,))
+    return b"\xdc" + items.to_bytes(2) if items < 1 << 16 else b"\xdd" + items.to_bytes(4)
+
+
+@lru_cache(maxsize=4096)
+def _bytes_header(size_bytes: int) -> bytes:
+    if size_bytes < 1 << 8:
+        return b"\xc4" + size_bytes.to_bytes(1)
+    if size_bytes < 1 << 16:
+        return b"\xc5" + size_bytes.to_bytes(2)
+    return b"\xc6" + size_bytes.to_bytes(4)
+
+
+def _digest_of(parts: Sequence[Buffer]) -> int:
+    digest = xxh3_64()
+    deque(map(digest.update, parts), maxlen=0)
+    return digest.intdigest()
 
 
 def running_digest() -> xxh3_64:
@@ -258,18 +315,16 @@ class BlockCopier:
         if not self._small:
             return
         parts: list[Buffer] = [bytes((_ARRAY_32,)) + self._entries.to_bytes(4), *self._items]
-        raw_bytes, compression, digest = sum(map(len, parts)), NONE, xxh3_64()
+        raw_bytes, compression = sum(map(len, parts)), NONE
         if self._compression != NONE:
             data, compression = _packed(b"".join(parts), self._compression)
             parts = [data]
-        for part in parts:
-            digest.update(part)
         row = structs.replace(
             self._small[-1],
             size_bytes=sum(map(len, parts)),
             raw_bytes=raw_bytes,
             compression=compression,
-            digest=digest.intdigest(),
+            digest=_digest_of(parts),
             newest_ms=max(map(_NEWEST, self._small)),
         )
         self._rows.append(row)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import Struct, structs
 
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.codec.slices import PLAIN, BlockInfo, Entry, decode_block, decode_index
+from woodpecker.streaming.codec.slices import PLAIN, BlockInfo, Entry, decode_block, stored_blocks
 from woodpecker.streaming.core.archive import purging
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
@@ -99,8 +99,8 @@ class Purges:
             writer = self._leader.archive.new_slice(vcid)
             for entry in kept:
                 writer.add(entry)
-            first, (index, *blocks) = writer.finish(0, 0)
-            head = list(zip(decode_index(index, first), blocks, strict=True))
+            first, parts = writer.finish(0, 0)
+            head = list(stored_blocks(memoryview(b"".join(parts)), first))
             later = await _counted_from(join, one, rows, border + 1, pace)
             await join.write((first, later), [(one, rows[border + 1 :])], head)
         known.due_ms, known.done, known.is_expiring = None, start, is_expiring
