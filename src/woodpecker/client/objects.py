@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
+from typing import Literal
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
@@ -24,11 +25,16 @@ from woodpecker.errors import (
     Unavailable,
     Unconfirmed,
 )
+from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import with_retries
+from woodpecker.storage import checking
 from woodpecker.storage.base import Buffer, ObjectStore, WideStream
 
 TRIES = 5
+
+Proof = Literal["read_back", "checksum", "sync"]
+"""What shows that an object has the bytes that were sent [C920]. A read-back is the caller's job."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,10 +99,22 @@ class LogObjects:
         await self._create(store, key, name, data, long_lived=long_lived)
         await self._confirm(store, key, name)
 
+    async def put_proven(
+        self, name: str, data: Buffer, *, storage: int = 0, long_lived: bool = False
+    ) -> Proof:
+        """Internal: like ``put``, but let the store check the object if it can."""
+        self._check_writable()
+        key = keys.caller_object(self._log_id, name)
+        store = await self._store(storage)
+        is_synced = await checking.checks_writes(store)
+        is_checked = await self._create(store, key, name, data, long_lived=long_lived, checks=True)
+        await self._confirm(store, key, name)
+        return "checksum" if is_checked else "sync" if is_synced else "read_back"
+
     async def put_stream(
         self, name: str, parts: AsyncIterable[Buffer], *, storage: int = 0, long_lived: bool = False
-    ) -> None:
-        """Internal: like ``put``, but without holding the object in memory, and without retries.
+    ) -> Proof:
+        """Internal: like ``put_proven``, but without holding the object in memory, or retrying.
 
         It replaces an object of the same name, so the name must determine the bytes. If ``parts``
         raises an error or the call is cancelled, the unfinished upload is dropped.
@@ -104,8 +122,10 @@ class LogObjects:
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
         store = await self._store(storage)
+        is_synced = await checking.checks_writes(store)
         await store.write_stream(key, WideStream(parts, 0, long_lived, is_narrow=True))
         await self._confirm(store, key, name)
+        return "sync" if is_synced else "read_back"
 
     async def _store(self, storage: int) -> ObjectStore:
         stores = await self._stores()
@@ -181,10 +201,15 @@ class LogObjects:
         raise NotFound(f"log {self._log!r} has no object {name!r}")
 
     async def _create(
-        self, objects: ObjectStore, key: str, name: str, data: Buffer, *, long_lived: bool
-    ) -> None:
-        async def create() -> None:
+        self, objects: ObjectStore, key: str, name: str, data: Buffer, *, long_lived: bool,
+        checks: bool = False,
+    ) -> bool:  # fmt: skip
+        """Create an object, and return whether the store has compared it with a checksum."""
+
+        async def create() -> bool:
             try:
+                if checks:
+                    return await checking.create_checked(objects, key, data, long_lived=long_lived)
                 await objects.create(key, data, long_lived=long_lived)
             except AlreadyExists:
                 there, _ = await objects.get(key)
@@ -193,8 +218,13 @@ class LogObjects:
                         f"log {self._log!r}: object {name!r} already exists with different contents; objects are "
                         "immutable, so use another name"
                     ) from None
+            except BaseException:
+                # A request that was cancelled or has timed out may still be reading it.
+                BUFFERS.abandon(data)
+                raise
+            return False
 
-        await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
+        return await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
 
     async def _manifest(self) -> Manifest:
         manifest = await self._env.catalog.read(self._log, log_id=self._log_id)

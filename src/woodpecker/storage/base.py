@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
-from typing import Literal, Protocol
+from typing import Literal, Protocol, runtime_checkable
 
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -122,3 +122,27 @@ class ObjectStore(Protocol):
 
     async def close(self) -> None:
         """Release connections, after those under way have ended."""
+
+
+@runtime_checkable
+class SyncingStore(Protocol):
+    """An optional capability of an ``ObjectStore``. Use it through ``checking.py``."""
+
+    async def checks_writes(self) -> bool:
+        """Return whether reading an object back would show no more than its write has [C920].
+
+        If so, ``create`` and ``write_stream`` succeed only after they have synced the object, and
+        have checked its length and its last block.
+        """
+
+
+@runtime_checkable
+class ChecksumStore(Protocol):
+    """An optional capability of an ``ObjectStore``. Use it through ``checking.py``."""
+
+    async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
+        """Do the same as ``create``, and return whether the store has compared a checksum [C920].
+
+        True proves that the object has the bytes that ``data`` had while it was sent. False proves
+        nothing. The call fails only where ``create`` could, and leaves no other object behind.
+        """

@@ -41,6 +41,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.storage import cloud_config, cloud_errors, cloud_forbidding
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo, WideStream
+from woodpecker.storage.checksums import PROBE, Checksum, Checksums, WrongDigest
 from woodpecker.storage.cloud_policy import TRIES, BucketRequest, RequestPolicy
 from woodpecker.storage.cloud_session import CloudSession
 from woodpecker.storage.cloud_stream import PART_BYTES, Upload, parts_at_once, read_head
@@ -58,6 +59,8 @@ DELETES_AT_ONCE = 16
 DELETE_PART_KEYS = (1000, 16, 1)
 # For its time limit, deleting a key counts like sending this much.
 DELETED_KEY_BYTES = 16 << 10
+# A smaller object is read back with one request, which costs less than a probe of checksums.
+CHECKED_BYTES = 4 << 20
 DRAIN_MS = 20.0
 EXIT_PAUSE_S = 0.02
 
@@ -95,6 +98,9 @@ class CloudObjectStore:
             else CloudSession(settings, runtime, self._env, retries=0, creates=True)
         )
         self._upload_sessions: dict[int, CloudSession] = {}  # by their time limit for a part
+        self._crc_sessions: dict[Checksum, CloudSession] = {}
+        self._checksums = Checksums(self, runtime)
+        self.checksum_probes = 0  # sent so far; they count towards the cost
         self._long_lived: Attributes | None = (
             {"Storage-Class": settings.storage_class} if settings.storage_class else None
         )
@@ -114,6 +120,20 @@ class CloudObjectStore:
     async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
         mode: PutMode = "create" if self._has_conditions else "overwrite"  # forbidden by a header
         return await self._put(self._creates, key, data, mode, long_lived=long_lived)
+
+    async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
+        """See the port. Only S3 is sent checksums, and only with large objects."""
+        plain = partial(self.create, key, data, long_lived=long_lived)
+        if self._settings.scheme != "s3" or len(data) <= CHECKED_BYTES:
+            await plain()
+            return False
+        checked = partial(self._create_with, "right", check_key(key), data, long_lived=long_lived)
+        return await self._checksums.create(checked, plain)
+
+    async def create_probe(self, key: str, checksum: Checksum) -> None:
+        """Internal: send a probe of ``Checksums`` in the same way as the objects that rely on it."""
+        self.checksum_probes += 1
+        await self._create_with(checksum, key, PROBE)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         if not self._has_conditions:
@@ -237,6 +257,7 @@ class CloudObjectStore:
     async def close(self) -> None:
         if self._closed:
             return
+        await self._checksums.close()
         self._closed = True
         await self._idle.wait()
         await self._runtime.sleep_ms(DRAIN_MS)
@@ -266,6 +287,23 @@ class CloudObjectStore:
             except cloud_errors.SDK_ERRORS as error:
                 raise self._map_write(error, key, session, etag=etag) from error
         return self._etag(result["e_tag"], result["version"])
+
+    async def _create_with(
+        self, checksum: Checksum, key: str, data: Buffer, *, long_lived: bool = False
+    ) -> None:
+        if checksum not in self._crc_sessions:
+            self._crc_sessions[checksum] = CloudSession(
+                self._settings, self._runtime, self._env, retries=0, crc=checksum
+            )
+        session = self._crc_sessions[checksum]
+        # The session of wrong checksums never succeeds, although its credentials work.
+        session.is_let_in |= self._session.is_let_in
+        try:
+            await self._put(session, key, data, "create", long_lived=long_lived)
+        except InvalidRequest as error:
+            if cloud_errors.has_wrong_digest(error.__cause__ or error):
+                raise WrongDigest(f"{self.url}: {key} does not have its checksum") from error
+            raise
 
     async def _overwrite(self, key: str, body: bytes, attributes: Attributes | None) -> None:
         """Write without a condition. The key determines the content, so any try may be repeated."""

@@ -22,6 +22,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.host.pem import CERTIFICATE, read_pem
 from woodpecker.runtime.retry import LIMIT_MS
 from woodpecker.storage import cloud_container
+from woodpecker.storage.checksums import Checksum
 from woodpecker.storage.cloud_forbidding import SERVICES, as_s3, headers_of, is_address
 from woodpecker.storage.cloud_policy import FIRST_THROTTLED_PAUSE_MS
 from woodpecker.storage.cloud_profile import AwsProfile, read_location, read_profile
@@ -58,6 +59,8 @@ _ARCHIVES: Mapping[str, tuple[str, ...]] = {
 # request only once, and advises staying below five minutes.
 RETRY_TIME_LIMITS = 4
 LEAST_RETRY_MS = 60_000
+# A well-formed checksum, but not that of a probe.
+_WRONG_CRC = {"x-amz-checksum-crc64nvme": "Lb1nAmRU5LE="}
 
 
 def open_store(
@@ -67,12 +70,14 @@ def open_store(
     retries: int,
     checksum: bool = False,
     creates: bool = False,
+    crc: Checksum | None = None,
 ) -> SdkStore:
     """Build the SDK's store; nothing is sent yet.
 
     Args:
         checksum: send one with each write to S3; buckets with Object Lock want it.
         creates: for new objects only, where a header says so instead of a condition.
+        crc: send a CRC64NVME with each write to S3, in place of any other checksum.
     Raises:
         InvalidRequest: settings that cannot work.
     """
@@ -92,12 +97,15 @@ def open_store(
         },
     }
     try:
+        algorithm = "SHA256" if checksum else ""
+        if settings.scheme == "s3" and crc == "wrong":
+            return _s3(settings, env, retry_config, algorithm="", headers=_WRONG_CRC)
         if settings.scheme == "s3":
-            return _s3(settings, env, retry_config, checksum=checksum)
+            return _s3(settings, env, retry_config, algorithm="CRC64NVME" if crc else algorithm)
         if settings.scheme in SERVICES:
             headers = headers_of(settings, creates=creates)
             found = as_s3(settings, env)
-            return _s3(found, {}, retry_config, checksum=checksum, headers=headers)
+            return _s3(found, {}, retry_config, algorithm=algorithm, headers=headers)
         if settings.scheme == "gs":
             return _gcs(settings, env, retry_config)
         return _azure(settings, env, retry_config)
@@ -167,7 +175,7 @@ def _s3(
     env: Mapping[str, str],
     retry_config: RetryConfig,
     *,
-    checksum: bool,
+    algorithm: str,
     headers: Mapping[str, str] | None = None,
 ) -> S3Store:
     profile = _keys(settings, env)
@@ -183,8 +191,8 @@ def _s3(
         "conditional_put": "etag",
         "s3_express": is_express(settings),
     }
-    if checksum:
-        config["checksum_algorithm"] = "SHA256"
+    if algorithm:
+        config["checksum_algorithm"] = algorithm
     if endpoint or settings.cname:
         full = _with_bucket(settings, endpoint)
         config |= {"endpoint": full, "aws_endpoint_url_s3": full}

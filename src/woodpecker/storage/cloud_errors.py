@@ -66,6 +66,7 @@ _BAD_CREDENTIALS = (
 _TAKEN = ("FileAlreadyExists", "ObjectAlreadyExists")  # of OSS and COS
 _DENIED = ("AccessDenied", "AllAccessDisabled", "AuthorizationPermissionMismatch")
 _TRY_LATER = ("RequestTimeout", "SlowDown", "ServerBusy", "InternalError", "ServiceUnavailable")
+_WRONG_DIGEST = ("BadDigest", "InvalidDigest", "XAmzContentChecksumMismatch")
 _WANTS_CHECKSUM = re.compile(r"Content-MD5|x-amz-checksum", re.IGNORECASE)
 
 # Services use few statuses for many things. True: it may pass. The request was not carried out.
@@ -203,6 +204,12 @@ def may_need_renewal(error: BaseException) -> bool:
 def wants_checksum(error: BaseException) -> bool:
     """True if the request was refused for want of a checksum: the bucket has Object Lock."""
     return take_apart(error).status == 400 and _WANTS_CHECKSUM.search(str(error)) is not None
+
+
+def has_wrong_digest(error: BaseException) -> bool:
+    """True if a write was refused because its bytes do not have the checksum that it carried."""
+    failure = take_apart(error)
+    return failure.status == 400 and failure.code in _WRONG_DIGEST
 
 
 def lacks_bulk_delete(error: InvalidRequest, settings: StoreSettings) -> bool:

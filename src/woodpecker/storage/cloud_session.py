@@ -9,6 +9,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.forks import keep_after_fork
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import cloud_config, cloud_errors
+from woodpecker.storage.checksums import Checksum
 from woodpecker.storage.url import StoreSettings
 
 RENEW_PAUSE_MS = 1_000.0  # files that were read a moment ago are not read again
@@ -39,14 +40,16 @@ class CloudSession:
         retries: int,
         creates: bool = False,
         has_checksums: bool = False,
+        crc: Checksum | None = None,
     ) -> None:
         self._settings = settings
         self._runtime = runtime
         self._env = env
         self._retries = retries
         self._creates = creates
+        self._crc = crc
         self.is_let_in = False
-        self._open(has_checksums=has_checksums)
+        self._open(has_checksums=has_checksums or crc is not None)
 
     @property
     def store(self) -> cloud_config.SdkStore:
@@ -99,6 +102,7 @@ class CloudSession:
             retries=self._retries,
             checksum=has_checksums,
             creates=self._creates,
+            crc=self._crc,
         )
         self._has_keys = cloud_config.has_keys(self._settings, self._env)
         self._store = keep_after_fork(store)

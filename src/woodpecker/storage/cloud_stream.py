@@ -34,12 +34,19 @@ def parts_at_once(parts: AsyncIterable[Buffer]) -> int:
     return max(PARTS_AT_ONCE, wanted)
 
 
-async def read_head(source: AsyncIterator[Buffer]) -> list[bytes]:
+def kept(part: Buffer) -> bytes | memoryview:
+    """Return a copy of a part, unless it is the whole of something that can never change."""
+    if isinstance(part, memoryview) and isinstance(whole := part.obj, bytes | obstore.Bytes):
+        return part.cast("B") if part.nbytes == len(whole) else bytes(part)
+    return bytes(part)
+
+
+async def read_head(source: AsyncIterator[Buffer]) -> list[Buffer]:
     """Read until there is more than ``PART_BYTES``, or until the source ends."""
-    head: list[bytes] = []
+    head: list[Buffer] = []
     size = 0
     async for part in source:
-        head.append(bytes(part))
+        head.append(kept(part))
         size += len(head[-1])
         if size > PART_BYTES:
             break
@@ -71,10 +78,10 @@ class Upload:
         self._path = path
         self._attributes = attributes
         self._map_error = map_error
-        self._queue: asyncio.Queue[bytes | None] = asyncio.Queue(maxsize=1)
+        self._queue: asyncio.Queue[Buffer | None] = asyncio.Queue(maxsize=1)
         self._gave_up = False
 
-    async def run(self, head: list[bytes], rest: AsyncIterator[Buffer], at_once: int) -> int:
+    async def run(self, head: list[Buffer], rest: AsyncIterator[Buffer], at_once: int) -> int:
         """Write the object; return its size in bytes.
 
         Raises:
@@ -92,7 +99,7 @@ class Upload:
             while head:
                 size += await self._hand_over(head.pop(0), sending)
             async for buffer in rest:
-                size += await self._hand_over(bytes(buffer), sending)
+                size += await self._hand_over(kept(buffer), sending)
             await self._hand_over(None, sending)
             await asyncio.shield(sending)
         except BaseException:
@@ -100,7 +107,7 @@ class Upload:
             raise
         return size
 
-    async def _hand_over(self, part: bytes | None, sending: asyncio.Task[PutResult]) -> int:
+    async def _hand_over(self, part: Buffer | None, sending: asyncio.Task[PutResult]) -> int:
         if part is not None and not part:
             return 0
         handed = self._runtime.spawn(self._queue.put(part), "upload: hand over")
@@ -122,7 +129,7 @@ class Upload:
         self._queue.put_nowait(None)
         await asyncio.gather(asyncio.shield(sending), return_exceptions=True)
 
-    async def _feed(self) -> AsyncIterator[bytes]:
+    async def _feed(self) -> AsyncIterator[Buffer]:
         while (part := await self._queue.get()) is not None:
             yield part
         if self._gave_up:

@@ -9,6 +9,7 @@ from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.observability.requests import Requests
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.storage import checking
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
 
 
@@ -21,6 +22,7 @@ class InstrumentedStore:
     def __init__(self, inner: ObjectStore, observer: Observer, runtime: Runtime) -> None:
         self._inner = inner
         self._observer = observer
+        self._probes = 0
         self._requests = Requests(
             observer, runtime, Counter.STORE_REQUESTS, Histogram.STORE_LATENCY
         )
@@ -34,6 +36,18 @@ class InstrumentedStore:
             etag = await self._inner.create(key, data, long_lived=long_lived)
         self._observer.count(Counter.STORE_SENT_BYTES, len(data))
         return etag
+
+    async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
+        with self._requests.one("create"):
+            checked = await checking.create_checked(self._inner, key, data, long_lived=long_lived)
+        self._observer.count(Counter.STORE_SENT_BYTES, len(data))
+        if new := getattr(self._inner, "checksum_probes", 0) - self._probes:
+            self._probes += new
+            self._observer.count(Counter.STORE_REQUESTS, new, op="create", result="probe")
+        return checked
+
+    async def checks_writes(self) -> bool:
+        return await checking.checks_writes(self._inner)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         with self._requests.one("replace"):

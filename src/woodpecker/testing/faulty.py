@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -25,7 +26,8 @@ from woodpecker.segments.base import (
     SegmentStore,
     SegmentWriter,
 )
-from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
+from woodpecker.storage import checking
+from woodpecker.storage.base import Buffer, ChecksumStore, Feature, ObjectInfo, ObjectStore
 
 T = TypeVar("T")
 
@@ -150,6 +152,16 @@ class FaultyObjectStore:
         return await self.faults.around(
             "create", key, lambda: self.inner.create(key, kept, long_lived=long_lived)
         )
+
+    async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
+        if not isinstance(self.inner, ChecksumStore):
+            await self.create(key, data, long_lived=long_lived)
+            return False
+        create = partial(self.inner.create_checked, key, bytes(data), long_lived=long_lived)
+        return await self.faults.around("create", key, create)
+
+    async def checks_writes(self) -> bool:
+        return await checking.checks_writes(self.inner)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         return await self.faults.around(

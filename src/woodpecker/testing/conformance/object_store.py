@@ -12,6 +12,7 @@ Replaceable records are written under ``meta/``, the only place where directory 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import ClassVar
 
@@ -19,6 +20,7 @@ import pytest
 
 from woodpecker.errors import AlreadyExists, Closed, Conflict, InvalidRequest, NotFound
 from woodpecker.storage.base import Buffer, ObjectInfo, ObjectStore
+from woodpecker.storage.checking import checks_writes, create_checked
 from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], ObjectStore]
@@ -294,6 +296,20 @@ class CreatingStoreSuite(StoreFixtures):
     async def test_probe_finds_create_if_absent_and_cleans_up(self, store: ObjectStore) -> None:
         assert await store.probe("create_if_absent") is None
         assert await listing(store, "") == []
+
+    @pytest.mark.parametrize("size", [1, 5 * MIB + 1])
+    async def test_a_checked_object_is_created_like_any_other(
+        self, store: ObjectStore, size: int
+    ) -> None:
+        data = random.Random(size).randbytes(size)
+        assert await create_checked(store, KEY, memoryview(data)) in (True, False)
+        with pytest.raises(AlreadyExists):
+            await create_checked(store, KEY, bytes(size))
+        assert await read(store, KEY) == data
+        assert [info.key async for page in store.list("") for info in page] == [KEY]
+
+    async def test_only_a_store_of_files_vouches_for_every_write(self, store: ObjectStore) -> None:
+        assert not await checks_writes(store) or store.local_path(KEY) is not None
 
     async def test_clock_is_shown_without_litter(self, store: ObjectStore) -> None:
         now_ms = await store.clock_ms()

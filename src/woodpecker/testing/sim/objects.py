@@ -12,8 +12,11 @@ from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.checksums import PROBE, Checksum, Checksums
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.line import Line, now
 from woodpecker.testing.sim.trace import kind_of, name_of
 from woodpecker.testing.sim.weather import READ_FAULTS, WRITE_FAULTS, Fault
@@ -28,6 +31,7 @@ class SimObjectStore:
     Args:
         inner: carries requests out; shared by all processes, never closed.
         before_delete: told each key just before it goes.
+        checksums: the bucket's gateway and the process's runtime, if the bucket is like S3.
     """
 
     def __init__(
@@ -38,6 +42,7 @@ class SimObjectStore:
         *,
         page_objects: int = 1000,
         before_delete: Callable[[str], None] = lambda _: None,
+        checksums: tuple[Gateway, Runtime] | None = None,
     ) -> None:
         self._bucket = bucket
         self._inner = inner
@@ -46,6 +51,7 @@ class SimObjectStore:
         self._before_delete = before_delete
         self._is_closed = False
         self._created: set[str] = set()
+        self._checking = checksums and (checksums[0], Checksums(self, checksums[1]))
 
     @property
     def url(self) -> str:
@@ -63,6 +69,26 @@ class SimObjectStore:
             lambda: now(self._inner.create(key, kept, long_lived=long_lived)),
             CREATE_FAULTS,
         )
+
+    async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
+        if self._checking is None:
+            await self.create(key, data, long_lived=long_lived)
+            return False
+        upload = partial(self._upload, key, bytes(data))
+        return await self._checking[1].create(partial(upload, "right"), partial(upload, None))
+
+    async def create_probe(self, key: str, checksum: Checksum) -> None:
+        await self._upload(key, PROBE, checksum)
+
+    async def _upload(self, key: str, data: bytes, checksum: Checksum | None) -> None:
+        def arrive() -> None:
+            assert self._checking is not None
+            is_new = key not in self._bucket.objects
+            stored = self._checking[0].receive(key, data, checksum) if is_new else data
+            now(self._inner.create(key, stored))
+
+        what = f"create {kind_of(key, len(data))}"
+        await self._write(what, f"{what} {name_of(key)} ({checksum})", arrive, CREATE_FAULTS)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         kept = bytes(data)

@@ -20,6 +20,7 @@ from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.checkers import Violation
 from woodpecker.testing.history import Event
 from woodpecker.testing.recorder import Recorder
+from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.line import Line, Server
 from woodpecker.testing.sim.loop import Process, SimLoop
 from woodpecker.testing.sim.network import MemoryNetwork
@@ -92,6 +93,7 @@ class World:
         self.machines: dict[str, Machine] = {}
         self.bucket = MemoryBucket()
         self.page_objects = 1000
+        self.gateway: Gateway | None = None  # without one, the bucket knows no checksums
         self.kind = Kind.OBJECT  # of new logs
         runtime = SimRuntime(loop, f"{seed} world")
         self.runtime = runtime
@@ -205,6 +207,7 @@ class Machine:
                 self.lines[0],
                 page_objects=world.page_objects,
                 before_delete=world.witness.before_delete,
+                checksums=(world.gateway, self.runtime) if world.gateway else None,
             ),
             records=SimMetadata(
                 world.records, self.lines[1], self.runtime, after_put=world.witness.after_put

@@ -178,14 +178,14 @@ async def test_a_busy_log_is_copied_evenly(monkeypatch, tail_bytes, first_s, is_
 async def test_every_step_of_an_object_is_compared_when_it_is_read_back(monkeypatch, at):
     async with shared_log() as (_, member, _):
         objects = member.leader.archive._objects
-        put = objects.put
+        put = objects.put_proven
 
         async def put_damaged(name, data, **options):
             damaged = bytearray(data)
             damaged[at] ^= 1
-            await put(name, damaged, **options)
+            return await put(name, damaged, **options)
 
-        monkeypatch.setattr(objects, "put", put_damaged)
+        monkeypatch.setattr(objects, "put_proven", put_damaged)
         with member.leader.archive.new_object() as new:
             new.parts += [bytes(10), bytes(2 * store.STEP_BYTES)]
             new.size_bytes = 10 + 2 * store.STEP_BYTES

@@ -8,7 +8,7 @@
 2. A round (``rounds.py``) gathers up to 32 MiB from the tail buffer or the log (``scan.py``), and
    ``copying.py`` turns them into the entries of slices (``streaming/codec/slices.py``). It skips
    what has already expired. With many channels, portions and rounds are up to four times as large.
-3. ``store.py`` writes the slices of many channels as one object and reads it back, while
+3. ``store.py`` writes the slices of many channels as one object and proves it [C920], while
    ``pipeline.py`` begins the next rounds. They append their records to the log in order, if
    ``streaming/core/archive/overlap.py`` accepts them. Those records add the slices to the fold
    (``streaming/core/tables/archive.py``).

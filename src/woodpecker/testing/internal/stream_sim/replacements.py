@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from typing import Any
 from unittest.mock import patch
 
-from woodpecker.client.objects import LogObjects
+from woodpecker.client.objects import LogObjects, Proof
 from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec.slices import Entry, decode_block, stored_blocks
@@ -36,11 +36,11 @@ def watching_replacements(town: Town) -> Iterator[None]:
     async def uploaded(parts: AsyncIterable[Buffer]) -> AsyncIterator[Buffer]:
         yield witness.at_risk(b"".join([bytes(part) async for part in parts]), "upload")
 
-    async def uploading(self: LogObjects, name: str, parts: Any, **options: Any) -> None:
+    async def uploading(self: LogObjects, name: str, parts: Any, **options: Any) -> Proof:
         if parsed := archive.parse_name(name):
             witness.streamed.add(parsed[1])
             parts = uploaded(parts)
-        await put_stream(self, name, parts, **options)
+        return await put_stream(self, name, parts, **options)
 
     async def merging(self: Archiver) -> None:
         _is_merging.set(True)

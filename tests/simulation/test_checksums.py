@@ -1,0 +1,70 @@
+"""The whole service on a bucket that damages uploads, and that stops checking their checksums."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+
+from woodpecker.storage.checksums import Checksums
+from woodpecker.streaming.core.archive.rules import name_of
+from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.testing.internal.kafka_sim.plan import draw
+from woodpecker.testing.internal.stream_sim.town import Town
+from woodpecker.testing.sim.gateway import Gateway
+from woodpecker.testing.sim.run import run_seed
+
+# These runs write the most archive objects.
+SEEDS = [seed for seed in range(200) if draw(seed).theme == "joins"][:3]
+
+
+def run_with_damage(monkeypatch, seed):
+    """Return the result of a run, what its gateway saw, and the damaged objects that were recorded."""
+    gateway, recorded = Gateway(random.Random(seed), damaged_share=0.25), []
+    begin, record = Town.__init__, ArchiveStore._record
+
+    def with_gateway(town, loop, *more):
+        begin(town, loop, *more)
+        town.gateway = gateway
+        loop.call_later(town.plan.active_s, setattr, gateway, "damaged_share", 0)
+
+    def watching(store, changes, new):
+        names = tuple(name_of(one.stored) for one in new if one.stored is not None)
+        recorded.extend(key for key in gateway.damaged if key.endswith(names))
+        if gateway.seen["upload refused"]:
+            gateway.handling = "ignores"
+        record(store, changes, new)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Town, "__init__", with_gateway)
+        patch.setattr(ArchiveStore, "_record", watching)
+        return run_seed(seed, kind="kafka"), gateway.seen, recorded
+
+
+def test_no_damaged_object_is_recorded(monkeypatch):
+    seen = Counter()
+    for seed in SEEDS:
+        result, events, recorded = run_with_damage(monkeypatch, seed)
+        assert (result.is_good, recorded) == (True, []), result.violations
+        seen += events
+    assert seen["upload refused"]
+    assert seen["damage stored"]
+
+
+async def vouch(*_):
+    return True
+
+
+async def skip(*_):
+    return
+
+
+@pytest.mark.parametrize(
+    "mutant",
+    [(Checksums, "_still_refuses", vouch), (ArchiveStore, "_read_back", skip)],
+    ids=["no probe follows an upload", "nothing is read back"],
+)
+def test_a_planted_bug_records_a_damaged_object(monkeypatch, mutant):
+    monkeypatch.setattr(*mutant)
+    assert any(run_with_damage(monkeypatch, seed)[2] for seed in SEEDS)
