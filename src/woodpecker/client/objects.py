@@ -28,7 +28,7 @@ from woodpecker.errors import (
 from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import with_retries
-from woodpecker.storage import checking
+from woodpecker.storage import creating
 from woodpecker.storage.base import Buffer, ObjectStore, WideStream
 
 TRIES = 5
@@ -106,7 +106,7 @@ class LogObjects:
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
         store = await self._store(storage)
-        is_synced = await checking.checks_writes(store)
+        is_synced = await creating.checks_writes(store)
         is_checked = await self._create(store, key, name, data, long_lived=long_lived, checks=True)
         await self._confirm(store, key, name)
         return "checksum" if is_checked else "sync" if is_synced else "read_back"
@@ -122,7 +122,7 @@ class LogObjects:
         self._check_writable()
         key = keys.caller_object(self._log_id, name)
         store = await self._store(storage)
-        is_synced = await checking.checks_writes(store)
+        is_synced = await creating.checks_writes(store)
         await store.write_stream(key, WideStream(parts, 0, long_lived, is_narrow=True))
         await self._confirm(store, key, name)
         return "sync" if is_synced else "read_back"
@@ -209,7 +209,7 @@ class LogObjects:
         async def create() -> bool:
             try:
                 if checks:
-                    return await checking.create_checked(objects, key, data, long_lived=long_lived)
+                    return await creating.create_checked(objects, key, data, long_lived=long_lived)
                 await objects.create(key, data, long_lived=long_lived)
             except AlreadyExists:
                 there, _ = await objects.get(key)

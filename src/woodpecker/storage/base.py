@@ -126,7 +126,7 @@ class ObjectStore(Protocol):
 
 @runtime_checkable
 class SyncingStore(Protocol):
-    """An optional capability of an ``ObjectStore``. Use it through ``checking.py``."""
+    """An optional capability of an ``ObjectStore``. Use it through ``creating.py``."""
 
     async def checks_writes(self) -> bool:
         """Return whether reading an object back would show no more than its write has [C920].
@@ -138,7 +138,7 @@ class SyncingStore(Protocol):
 
 @runtime_checkable
 class ChecksumStore(Protocol):
-    """An optional capability of an ``ObjectStore``. Use it through ``checking.py``."""
+    """An optional capability of an ``ObjectStore``. Use it through ``creating.py``."""
 
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
         """Do the same as ``create``, and return whether the store has compared a checksum [C920].

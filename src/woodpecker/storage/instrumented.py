@@ -9,7 +9,7 @@ from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.observability.requests import Requests
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage import checking
+from woodpecker.storage import creating
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
 
 
@@ -39,7 +39,7 @@ class InstrumentedStore:
 
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
         with self._requests.one("create"):
-            checked = await checking.create_checked(self._inner, key, data, long_lived=long_lived)
+            checked = await creating.create_checked(self._inner, key, data, long_lived=long_lived)
         self._observer.count(Counter.STORE_SENT_BYTES, len(data))
         if new := getattr(self._inner, "checksum_probes", 0) - self._probes:
             self._probes += new
@@ -47,7 +47,7 @@ class InstrumentedStore:
         return checked
 
     async def checks_writes(self) -> bool:
-        return await checking.checks_writes(self._inner)
+        return await creating.checks_writes(self._inner)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         with self._requests.one("replace"):

@@ -26,7 +26,7 @@ from woodpecker.segments.base import (
     SegmentStore,
     SegmentWriter,
 )
-from woodpecker.storage import checking
+from woodpecker.storage import creating
 from woodpecker.storage.base import Buffer, ChecksumStore, Feature, ObjectInfo, ObjectStore
 
 T = TypeVar("T")
@@ -161,7 +161,7 @@ class FaultyObjectStore:
         return await self.faults.around("create", key, create)
 
     async def checks_writes(self) -> bool:
-        return await checking.checks_writes(self.inner)
+        return await creating.checks_writes(self.inner)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         return await self.faults.around(

@@ -21,7 +21,7 @@ from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.history import History
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage import checking
+from woodpecker.storage import creating
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
 from woodpecker.storage.creating import ensure_object
 
@@ -139,10 +139,10 @@ class GuardedStore:
 
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
         await self._check(begins=True)
-        return await checking.create_checked(self._inner, key, data, long_lived=long_lived)
+        return await creating.create_checked(self._inner, key, data, long_lived=long_lived)
 
     async def checks_writes(self) -> bool:
-        return await checking.checks_writes(self._inner)
+        return await creating.checks_writes(self._inner)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         await self._check()

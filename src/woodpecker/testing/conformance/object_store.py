@@ -20,7 +20,7 @@ import pytest
 
 from woodpecker.errors import AlreadyExists, Closed, Conflict, InvalidRequest, NotFound
 from woodpecker.storage.base import Buffer, ObjectInfo, ObjectStore
-from woodpecker.storage.checking import checks_writes, create_checked
+from woodpecker.storage.creating import checks_writes, create_checked
 from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], ObjectStore]
