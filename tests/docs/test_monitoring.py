@@ -27,6 +27,8 @@ from woodpecker.server.roles.streaming_pages import (
     ISSUER_UP,
     MEMBER,
     PCHANNEL,
+    POOL,
+    POOL_ALLOCATED,
     SHARES,
     TOKEN_CHECKS,
     TURN_COUNTERS,
@@ -50,6 +52,7 @@ def known_metrics() -> set[str]:
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
         *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP, BUDGET, SHARES)),
+        *(f"woodpecker_stream_{name}" for name in (POOL, POOL_ALLOCATED)),
         *(f"woodpecker_stream_{name}" for name in (BUDGET_HELD, BUDGET_RECLAIMS, BUDGET_WAITING)),
         *(f"woodpecker_stream_{name}" for name in (*TURN_COUNTERS, *TURN_GAUGES)),
     }

@@ -29,6 +29,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
+from woodpecker.server.buffers import keep_buffers
 from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.http import Site
 from woodpecker.server.memory import (
@@ -198,8 +199,10 @@ class StreamingRole:
     def _attend(
         self, node: StreamingNode, stream: StreamSettings, process: process.Process[Any]
     ) -> None:
-        """Start the tasks that watch the node's name and measure its topics."""
+        """Start the tasks that keep the node's buffers, watch its name and measure its topics."""
         share_with_transfers(node.memory)
+        keeping = process.runtime.spawn(keep_buffers(node.memory, process.runtime), "keep buffers")
+        process.parts.callback(keeping.cancel)
         watching = process.runtime.spawn(self._watch(node, process), "watch the name")
         process.parts.callback(watching.cancel)
         if process.http and stream.metrics_limit:

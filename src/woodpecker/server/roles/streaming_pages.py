@@ -14,6 +14,7 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
@@ -48,6 +49,7 @@ DOWN, BLOCKED = "member_down", "dead_letters_blocked"
 TOKEN_CHECKS, ISSUER_UP = "token_checks_total", "issuer_up"
 BUDGET, BUDGET_HELD = "memory_budget_bytes", "memory_held_bytes"
 BUDGET_WAITING, BUDGET_RECLAIMS = "memory_waiting_clients", "memory_reclaims_total"
+POOL, POOL_ALLOCATED = "buffer_pool_bytes", "buffer_pool_allocated_bytes_total"
 # The names and help texts of the metrics of the scheduler's queues.
 TURN_COUNTERS = {
     "turn_work_ms_total": "estimated time of the work that was started, by kind",
@@ -114,7 +116,12 @@ def _memory_metrics(memory: MemoryBudget) -> list[Metric]:
     limit = GaugeMetricFamily(PREFIX + BUDGET, meaning, value=memory.limit_bytes)
     meaning = "how often memory was taken back from a client that had stalled"
     reclaims = CounterMetricFamily(PREFIX + BUDGET_RECLAIMS, meaning, value=memory.reclaimed)
-    return [limit, held, waiting, reclaims]
+    pool = memory.buffers or BUFFERS
+    meaning = "the size of the large buffers that are kept for reuse, in use or not"
+    kept = GaugeMetricFamily(PREFIX + POOL, meaning, value=pool.size_bytes)
+    meaning = "the size of the large buffers that had to be allocated, because none was free"
+    allocated = CounterMetricFamily(PREFIX + POOL_ALLOCATED, meaning, value=pool.new_bytes)
+    return [limit, held, waiting, reclaims, kept, allocated]
 
 
 def _turn_metrics(scheduler: Scheduler) -> list[Metric]:

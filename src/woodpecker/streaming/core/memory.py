@@ -15,6 +15,8 @@ After each disconnection it gets twice the time, so a slow client finishes in th
 [C722] Memory cannot be taken back from a client on a slow link, so one part is kept for the clients
 that have held little, and briefly. They wait for it beside their place in line, the lightest first.
 Nothing is known of new clients, so they come last and together get only half of that part.
+
+[C910] The pool of large buffers has no part of its own. It shares the room of the caches.
 """
 
 from __future__ import annotations
@@ -77,6 +79,7 @@ SHARES = {
 }
 # Without any cache, every reader would fetch the same bytes from the store.
 LEAST_CACHE_SHARE = 1 / 16
+POOL_SHARE, POOL_MOST_BYTES = 1 / 4, 512 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +108,11 @@ def part_bytes(budget_bytes: int, purpose: Purpose) -> int:
 def cache_bytes(budget_bytes: int, used_bytes: int) -> int:
     """Return how much caches may hold while all other purposes use ``used_bytes`` [C540]."""
     return max(budget_bytes - used_bytes, int(budget_bytes * LEAST_CACHE_SHARE))
+
+
+def pool_bytes(budget_bytes: int, used_bytes: int) -> int:
+    """Return the limit of the pool of buffers while other purposes use ``used_bytes`` [C910]."""
+    return min(POOL_MOST_BYTES, int(cache_bytes(budget_bytes, used_bytes) * POOL_SHARE))
 
 
 def small_bytes(budget_bytes: int) -> int:

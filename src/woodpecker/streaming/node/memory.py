@@ -14,6 +14,7 @@ from itertools import count
 
 from msgspec import Struct
 
+from woodpecker.host.buffer_pool import BufferPool
 from woodpecker.streaming.core import memory as rules
 from woodpecker.streaming.core.memory import (
     LightLine,
@@ -73,6 +74,7 @@ class MemoryBudget:
         small_bytes: a connection may hold this much in responses without a reservation.
         portion_bytes: the most that a response of a queue should have now.
         meters: for each purpose, functions that return what it holds beside reservations.
+        buffers: the pool whose spare bytes count among the caches, if this is a server's budget.
         fit_caches: is called soon after the caches' room may have shrunk.
         reclaimed: how often a stalled client has lost what it held.
     """
@@ -105,6 +107,8 @@ class MemoryBudget:
         self.frame_bytes = 0  # the part of ``requests`` that native frames hold
         self.portion_bytes = max(self.small_bytes, self.responses.spare_bytes)
         self.meters: dict[Purpose, list[Callable[[], int]]] = {one: [] for one in Purpose}
+        self.buffers: BufferPool | None = None
+        self.meters[Purpose.CACHES].append(self._spare_bytes)
         self.fit_caches: Callable[[], None] = lambda: None
         self.tickets = count(1)
         self.reclaimed = 0
@@ -116,7 +120,13 @@ class MemoryBudget:
     @property
     def cache_bytes(self) -> int:
         """How much the caches may hold now."""
-        return rules.cache_bytes(self.limit_bytes, sum(map(self._held_bytes, rules.SHARES)))
+        used_bytes = sum(map(self._held_bytes, rules.SHARES))
+        return rules.cache_bytes(self.limit_bytes, used_bytes + self._spare_bytes())
+
+    @property
+    def pool_bytes(self) -> int:
+        """How much the pool of buffers may hold now."""
+        return rules.pool_bytes(self.limit_bytes, sum(map(self._held_bytes, rules.SHARES)))
 
     @property
     def is_unreserved(self) -> bool:
@@ -168,6 +178,9 @@ class MemoryBudget:
         first = sorted(one for some in waiting.values() for one in some[:NAMED_WAITERS])
         waiters = [waiter.name()[:NAME_CHARS] for _, _, waiter in first[:NAMED_WAITERS]]
         return MemoryReport(budget_bytes=self.limit_bytes, parts=parts, waiters=waiters)
+
+    def _spare_bytes(self) -> int:
+        return 0 if self.buffers is None else self.buffers.spare_bytes
 
     def _held_bytes(self, purpose: Purpose) -> int:
         line = self._lines.get(purpose)
