@@ -23,6 +23,7 @@ MODULES = [
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",
+    "tests.faults.power.large_files",
     "tests.faults.nfs.scenarios",
     "tests.faults.kubernetes.guide",
     "tests.faults.kubernetes.restarts",

@@ -6,6 +6,7 @@ import pickle
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
+import obstore
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -48,6 +49,7 @@ def test_a_dropped_buffer_is_reused(overwrites):
         lambda view: memoryview(view.toreadonly()),
         lambda view: view.cast("I"),
         pickle.PickleBuffer,
+        obstore.Bytes,
         (ctypes.c_char * 4).from_buffer,
     ],
 )

@@ -11,6 +11,7 @@ Every call has a time limit (``runtime/file_pool.py``), and sees what other mach
 
 from __future__ import annotations
 
+import asyncio
 import builtins
 import contextlib
 import os
@@ -147,7 +148,7 @@ class LocalObjectStore:
         if is_record(key):
             raise InvalidRequest(f"{self.url}: {key} is a record; write it with create or replace")
         token, _ = self._stamp()
-        temp = await self._write(key, lambda: self._begin_stream(path, token))
+        temp = await self._begin_stream(key, path, token)
         try:
             writer = self._writer_of(temp)
             async for part in parts:
@@ -155,11 +156,7 @@ class LocalObjectStore:
                     await self._write(key, partial(temp.run, partial(writer.write, part)))
             await self._write(key, partial(self._finish_stream, temp, writer, path, token))
         finally:
-            with contextlib.suppress(OutcomeUnknown, Unavailable):
-                try:
-                    await self._pool.run(temp.close, is_cleanup=True)
-                except Closed:
-                    await run_limited(self.url, temp.close)
+            await self._discard(temp)
         return writer.size_bytes
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -241,16 +238,6 @@ class LocalObjectStore:
             begin_step()
             paths[key] = self._paths.of(key)
         return paths
-
-    def _begin_stream(self, path: str, token: str) -> files.TempFile:
-        temp = self._temp_file(path, token)
-        try:
-            begin_step()
-        except OutcomeUnknown:
-            # The caller has given up, so nobody else would close the file.
-            temp.close()
-            raise
-        return temp
 
     def _temp_file(self, path: str, token: str) -> files.TempFile:
         directory = os.path.dirname(path)
@@ -365,6 +352,37 @@ class LocalObjectStore:
             return await self._pool.run(self._mount.checked(work, writes=True))
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
+
+    async def _begin_stream(self, key: str, path: str, token: str) -> files.TempFile:
+        """Open a temporary file. If the caller gives up meanwhile, one of the two sides closes it."""
+        opened: builtins.list[files.TempFile] = []
+        is_cancelled = False
+
+        def begin() -> files.TempFile:
+            opened.append(temp := self._temp_file(path, token))
+            try:
+                begin_step()
+            except OutcomeUnknown:
+                temp.close()
+                raise
+            if is_cancelled:
+                temp.close()
+            return temp
+
+        try:
+            return await self._write(key, begin)
+        except asyncio.CancelledError:
+            is_cancelled = True
+            if opened:
+                await self._discard(opened[0])
+            raise
+
+    async def _discard(self, temp: files.TempFile) -> None:
+        with contextlib.suppress(OutcomeUnknown, Unavailable):
+            try:
+                await self._pool.run(temp.close, is_cleanup=True)
+            except Closed:
+                await run_limited(self.url, temp.close)
 
     async def _delete(self, key: str, work: Callable[[], object]) -> None:
         try:

@@ -1,8 +1,11 @@
 """What holds for a local directory holds on a default mount."""
 
+import asyncio
 import subprocess
+from pathlib import Path
 
 import pytest
+from tests import large_objects
 from tests.faults.nfs.guest import PYTEST, ROOT
 from tests.faults.nfs.network import Share
 
@@ -22,6 +25,15 @@ def test_the_stores_conform():
         "tests/conformance/test_metadata_stores.py::TestObjectsInDirectory",
         "tests/conformance/test_segment_stores.py::TestObjectInDirectory",
     )
+
+
+def exercise_large_objects():
+    asyncio.run(large_objects.exercise(Path("/mnt/nfs/store")))
+
+
+@pytest.mark.slow
+def test_large_objects_come_back_whole():
+    Share().machine().call(exercise_large_objects)
 
 
 @pytest.mark.slow

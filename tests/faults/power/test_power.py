@@ -1,4 +1,4 @@
-"""CI cuts the power under a log, a server and a quorum. The other cases run before a release."""
+"""CI cuts the power under a log, a server, a quorum and large objects. A release runs the rest."""
 
 from __future__ import annotations
 
@@ -51,7 +51,13 @@ def test_a_failure_is_explained(check, scenario):
     check(scenario)
 
 
-IN_CI = [("log", "ext4", 6), ("server", "ext4", 4), ("quorum", "ext4", 3)]
+IN_CI = [
+    ("log", "ext4", 6),
+    ("server", "ext4", 4),
+    ("quorum", "ext4", 3),
+    ("objects", "ext4", 12),
+    ("objects", "xfs", 12),
+]
 CASES = [
     *IN_CI,
     ("log", "xfs", 6),
@@ -60,6 +66,9 @@ CASES = [
     ("log --mode object", "xfs", 3),
     ("server", "xfs", 4),
     ("server --heavy", "ext4", 4),
+    ("objects", "btrfs", 12),
+    ("archive", "ext4", 4),
+    ("archive", "xfs", 4),
     ("first-start", "ext4", 4),
     ("first-start", "xfs", 4),
     ("buffer", "ext4", 3),
@@ -75,5 +84,7 @@ def test_cuts_lose_nothing(check, scenario, file_system, cuts):
         require_program("minio")
     # A second cut is followed by another one during the recovery, which takes long on three members.
     few = 1 if (scenario, file_system) == ("quorum", "ext4") else 2
+    # Cuts under single objects take a fraction of a second each.
+    few = cuts if scenario == "objects" else few
     option = f"--cuts {size(few, full=cuts)}" if cuts else ""
     check(f"power-{scenario} {option}", file_system)

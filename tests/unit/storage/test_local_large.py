@@ -17,6 +17,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.host import filesystems
 from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.storage import local, local_files
 from woodpecker.storage.local import LARGE_BYTES, LocalObjectStore
 from woodpecker.storage.names import BulkLength
 from woodpecker.testing.conformance.object_store import stream
@@ -204,3 +205,28 @@ async def test_each_file_system_gets_what_it_can_do(store, monkeypatch, kind, by
     await put(store, "stream")
     assert (True in seen) == bypasses
     assert store.local_path("a/0").read_bytes() == DATA
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+async def test_a_stream_that_is_cancelled_at_its_start_leaves_no_file(
+    store, tmp_path, monkeypatch, is_open
+):
+    loop, is_cancelled = asyncio.get_running_loop(), threading.Event()
+
+    def cancel():
+        writing.cancel()
+        loop.call_soon(is_cancelled.set)
+
+    def pause(real, *args):
+        if (tmp_path / "a").exists() and os.listdir(tmp_path / "a") and not is_cancelled.is_set():
+            loop.call_soon_threadsafe(cancel)
+            is_cancelled.wait(60)
+        return real(*args)
+
+    call, module = ("begin_step", local) if is_open else ("fit_in", local_files)
+    replace_call(monkeypatch, call, pause, module)
+    writing = asyncio.ensure_future(put(store, "stream"))
+    with pytest.raises(asyncio.CancelledError):
+        await writing
+    await store.close()
+    assert os.listdir(tmp_path / "a") == []
