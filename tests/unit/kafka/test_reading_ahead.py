@@ -56,12 +56,13 @@ def archived(monkeypatch):
     """Runs ``work(service, reads, ends)`` on an archived topic, with the proportions of a large one."""
     monkeypatch.setattr(slices, "CHUNK_BYTES", CHUNK_BYTES)
 
-    def run(work, partitions, tail_bytes=32 << 20, slice_chunks=3):
+    def run(work, partitions, tail_bytes=32 << 20, slice_chunks=3, **more):
         settings = replace(
             standalone.BUCKET_SETTINGS,
             tail_bytes=tail_bytes,
             archive_block_bytes=CHUNK_BYTES // 2,
             archive_slice_bytes=slice_chunks * CHUNK_BYTES,
+            **more,
         )
         monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
 
@@ -101,6 +102,17 @@ def test_one_partition_is_read_once_and_across_the_borders_of_slices(archived, i
     assert 1 <= reads.size_bytes / (BATCHES // 8 * len(DATA)) < 1.05
     assert reads.most_running_bytes > 12 * CHUNK_BYTES
     assert reads.most_running <= slices.WIDEST_WINDOW + 2
+
+
+@pytest.mark.deep
+def test_slices_of_a_block_are_fetched_many_at_a_time(archived):
+    async def work(service, _, ends):
+        await catch_up(service.connect(), {0: 0}, ends)
+
+    reads = archived(work, 2, slice_chunks=13, archive_built_bytes=CHUNK_BYTES // 2)
+    assert 1 <= reads.size_bytes / (BATCHES // 2 * len(DATA)) < 1.05
+    assert reads.size_bytes / reads.count < CHUNK_BYTES
+    assert slices.WIDEST_WINDOW + 2 < reads.most_running <= slices.REQUESTS
 
 
 @pytest.mark.deep

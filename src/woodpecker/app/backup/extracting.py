@@ -45,7 +45,7 @@ from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep import forks
 
-SLICES_AT_ONCE, SLICES_AHEAD_BYTES = 16, 64 << 20
+SLICES_AT_ONCE, SLICES_AHEAD_BYTES = 64, 64 << 20
 # A slice that was built in memory ends a little beyond 16 MiB.
 LARGE_SLICE_BYTES = 17 << 20
 MOST_LISTED = 20

@@ -43,7 +43,7 @@ USUAL_BLOCK_BYTES = 2 << 20  # a reader needs memory of its own for a larger blo
 # A request costs as much CPU time as moving a megabyte. So a stream that keeps going asks for several
 # chunks at once, if its share of the memory holds a few such requests.
 WIDTHS, REQUESTS_IN_A_SHARE = (4, 2, 1), 4
-FIRST_WINDOW, WIDEST_WINDOW = 2, 32  # in requests
+FIRST_WINDOW, WIDEST_WINDOW = 2, 32  # in requests of the stream's width
 AHEAD_CHUNKS = 64  # the most that a stream reads ahead
 REQUESTS = 96  # the most requests that one leader's readers have in flight
 # A request outlives an evicted stream, so a small budget allows fewer.
@@ -96,7 +96,7 @@ class _Stream:
     is_busy: bool = False
     admit: Callable[[int], bool] | None = None
     until: Wanted | None = None
-    window: int = 0  # the number of requests to read ahead
+    window: int = 0  # the number of requests to read ahead, if they have the full width
     planned_window: int = 0  # what it was when ``ranges`` were chosen
     read_bytes: int = 0
     ranges: list[_Range] = field(default_factory=list)
@@ -387,7 +387,9 @@ class Slices:
         share = self._limit_bytes // CHUNK_BYTES // max(1, len(self._reading_ahead))
         widest = max(1, min(WIDTHS[0], share // REQUESTS_IN_A_SHARE))
         # The block that is being read may lie in two ranges.
-        spare_chunks = min(AHEAD_CHUNKS, share - 2 * widest)
+        spare_chunks: float = min(AHEAD_CHUNKS, share - 2 * widest)
+        spare_window: float = stream.window
+        most = max(WIDEST_WINDOW, self._most_requests // max(1, len(self._reading_ahead)))
         width = max(1, min(widest, stream.read_bytes // CHUNK_BYTES))
         ranges, needed = list[_Range](), 0
         limit = max(stream.end_in(slices), (number, end))
@@ -395,9 +397,14 @@ class Slices:
             if start < end:
                 needed, start = needed + 1, one[1] + one[2]
             else:
-                spare_chunks -= max(1, one[2] // CHUNK_BYTES)
-                if spare_chunks < 0 or len(ranges) - needed == stream.window:
+                # A slice of at least half a chunk may never be joined. Several such slices then take
+                # the place of one wide request, so that as many bytes are in flight [C934].
+                is_unjoined = CHUNK_BYTES // 2 <= one[0].size_bytes < width * CHUNK_BYTES
+                chunks = one[2] / CHUNK_BYTES if is_unjoined else max(1, one[2] // CHUNK_BYTES)
+                spare_chunks -= chunks
+                if spare_chunks < 0 or spare_window <= 0 or len(ranges) - needed == most:
                     break
+                spare_window -= chunks / width if is_unjoined else 1
             ranges.append(self._page_or_chunk(one))
         self._hold(stream, ranges, needed)
         stream.planned_window = stream.window

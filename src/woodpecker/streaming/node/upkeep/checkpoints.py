@@ -49,6 +49,8 @@ KEPT = 2
 PREFIX = "checkpoints/"
 # A larger checkpoint is transferred in parts, so that no request takes long.
 PART_BYTES, PARTS_AT_ONCE = 4 << 20, 8
+# A takeover waits for the download, so that uses all its requests even for a few megabytes.
+LEAST_PART_BYTES = 1 << 20
 Done = TypeVar("Done")
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -124,17 +126,18 @@ async def _read(log: Log, ref: CheckpointRef) -> memoryview:
 
 
 async def _download(log: Log, ref: CheckpointRef) -> memoryview:
-    if ref.size <= PART_BYTES:
+    part_bytes = min(PART_BYTES, max(ref.size // PARTS_AT_ONCE + 1, LEAST_PART_BYTES))
+    if ref.size <= part_bytes:
         return memoryview(await log.objects.get(ref.object))
     data = memoryview(make_buffer(ref.size))[: ref.size]
     sizes = []
 
     async def read_part(at: int) -> None:
-        part = await log.objects.read(ref.object, start=at, length=min(PART_BYTES, ref.size - at))
+        part = await log.objects.read(ref.object, start=at, length=min(part_bytes, ref.size - at))
         data[at : at + len(part)] = part
         sizes.append(len(part))
 
-    await in_pool(read_part, range(0, ref.size, PART_BYTES), PARTS_AT_ONCE)
+    await in_pool(read_part, range(0, ref.size, part_bytes), PARTS_AT_ONCE)
     return data[: sum(sizes)]
 
 
