@@ -26,6 +26,7 @@ SIZES = {
     "archive_built_bytes": 8 << 10,
     "archive_object_bytes": 32 << 10,
     "archive_slice_bytes": 48 << 10,
+    "archive_unjoined_slices": 0,
 }
 PLAN = {"partitions": 2, "logs": 1, "rate": 2.0, "pace_s": 1.0, "sizes": (1500, 4000)}
 

@@ -293,7 +293,7 @@ class Gauge(Name):
         "stream_archive_unsettled_slices",
         "slices",
         ("pchannel",),
-        "recent slices that will still be merged or joined",
+        "slices that may still be merged or joined",
     )
     STREAM_ARCHIVE_OLD = (
         "stream_archive_old_slices",

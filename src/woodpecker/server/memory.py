@@ -17,11 +17,14 @@ from woodpecker.streaming.core.archive.pacing import FEWEST_UPLOADS
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.memory import MemoryBudget
+from woodpecker.streaming.node.owner import SLICE_MEMORY_BYTES
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 PROCESS_BYTES = 128 << 20  # an interpreter with its libraries, and the buffers of fixed size
 # The rest is for what no budget counts: tables, sockets, short-lived copies and fragmentation.
 COUNTED_SHARE = 0.6
+# Slices lie outside the budget. Those that joins could remove may take as much as this part of it.
+UNJOINED_SHARE = 1 / 6
 JOURNAL_SHARE = 1 / 16
 OBJECT_COPIES = 2  # an object of the archive is read back while it is still in memory
 LEAST_BYTES, LEAST_BUDGET_BYTES = 1 << 20, 64 << 20
@@ -73,6 +76,8 @@ def streaming_within(
     }
     map_bytes = part_bytes(budget, Purpose.TIDYING) - OBJECT_COPIES * less["archive_object_bytes"]
     less["compaction_max_keys"] = min(settings.compaction_max_keys, keys_within(map_bytes))
+    fitting = int(budget * UNJOINED_SHARE) // SLICE_MEMORY_BYTES * settings.workers // pchannels
+    less["archive_unjoined_slices"] = min(settings.archive_unjoined_slices, fitting)
     return replace(settings, **less)
 
 

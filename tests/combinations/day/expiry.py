@@ -18,7 +18,7 @@ SETTINGS = (
     "archive_interval_ms=500,archive_min_age_ms=0,checkpoint_age_ms=1000,"
     "archive_apart_bytes=1,free_interval_ms=500,free_patience_ms=0,archive_dead_age_ms=3000,"
     "archive_block_bytes=1000,archive_built_bytes=4000,archive_object_bytes=40000,"
-    f"archive_slice_bytes={JOINED_BYTES}"
+    f"archive_slice_bytes={JOINED_BYTES},archive_unjoined_slices=0"
 )
 CLICKS, HISTORY = "clicks", "history"
 DAY_S = 86_400

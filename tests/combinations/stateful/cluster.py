@@ -62,6 +62,9 @@ if hasattr(_SETTINGS, "archive_built_bytes"):
         "archive_object_bytes": 5_000,
         "archive_dead_age_ms": 12_000,
     }
+# Trims take a log below this bound, and a few more batches above it.
+if hasattr(_SETTINGS, "archive_unjoined_slices"):
+    _EAGER_ARCHIVE |= {"archive_unjoined_slices": 4}
 
 
 def fill(scheduler):

@@ -72,6 +72,7 @@ class Life:
         settings = QUICK | {"archive_dead_age_ms": 5000, "sweep_interval_ms": 5000}
         # A channel joins at its own fraction of this limit, and "bulk" has the vcid 1.
         settings["archive_slice_bytes"] = int(self.slice_bytes / goal_of(1))
+        settings["archive_unjoined_slices"] = 0
         told = {"WOODPECKER_STREAMING_MEMORY_BYTES": str(self.limit_bytes)}
         self.member = Cluster(self.run, url).add(
             program=self.limit.around(WOODPECKER),

@@ -21,6 +21,7 @@ OLD_BYTES, JOINED_BYTES, MESSAGE_BYTES, COUNT = 1 << 20, 24 << 20, 128 << 10, 40
 SHARED = BUSY | ONE_LOG | {"archive_object_bytes": 2 * OLD_BYTES}
 OLD = SHARED | {"archive_slice_bytes": OLD_BYTES}
 NEW = SHARED | {"archive_built_bytes": OLD_BYTES, "archive_slice_bytes": JOINED_BYTES}
+NEW |= {"archive_unjoined_slices": 0}
 
 
 @scenario(has_cluster=False)

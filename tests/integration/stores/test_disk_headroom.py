@@ -26,6 +26,7 @@ QUICK = {
     "archive_min_age_ms": 0,
     "archive_object_bytes": 1 << 20,
     "archive_slice_bytes": 1 << 20,
+    "archive_unjoined_slices": 0,
     "free_interval_ms": 200,
     "free_patience_ms": 0,
 }

@@ -48,6 +48,7 @@ def scaled_down(monkeypatch):
     settings = replace(
         standalone.BUCKET_SETTINGS,
         archive_block_bytes=MESSAGE_BYTES,
+        archive_unjoined_slices=0,
     )
     monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
     monkeypatch.setattr(channels, "SETTINGS", replace(settings, archive_built_bytes=70_000))

@@ -90,3 +90,10 @@ def test_a_member_is_short_of_memory_if_clients_wait(purpose: str, count: int) -
     )  # fmt: skip
     said = [need.text.partition(".")[0] for need in short_of_memory([node])]
     assert said == ["Member n1 is short of memory, and 2 clients wait for it"] * count
+
+
+@pytest.mark.parametrize(("mib", "logs"), [(256, 3), (512, 1), (512, 3), (512, 16), (2048, 9)])
+def test_unjoined_slices_take_half_of_what_the_alert_allows(mib: int, logs: int) -> None:
+    stream = streaming_within(DEFAULTS, mib * MIB, logs, has_journal=False)
+    size_bytes = 1000 * logs * stream.archive_unjoined_slices
+    assert stream.budget_bytes / 7 < size_bytes <= stream.budget_bytes / 6

@@ -33,6 +33,7 @@ from woodpecker.testing.virtual import on_virtual_time
 
 SMALL = {
     "archive_slice_bytes": 6000,
+    "archive_unjoined_slices": 0,
     "archive_built_bytes": 500,
     "archive_object_bytes": 4000,
     "free_interval_ms": 1000,
@@ -98,11 +99,15 @@ async def test_slices_are_joined_once_and_their_neighbours_are_not_moved(object_
 
 @on_virtual_time
 async def test_a_due_join_does_not_part_a_merge_from_those_that_share_its_reads():
-    async with shared_log(archive_block_bytes=256 << 10) as (_, member, _):
+    async with shared_log(archive_block_bytes=256 << 10, archive_unjoined_slices=0) as (
+        _,
+        member,
+        _,
+    ):
         planner = MergePlanner(member.leader, compacted=False)
         planner._fold, planner.since_tick = a_fold([130_000_000] * 4 + [24_000] * 20, channels=2), 0
         jobs = [(job.vcid, job.is_merge, job.turn) for job in await planner.fresh_jobs()]
-        assert jobs == [(0, False, 0), (0, True, 0), (1, True, 0)]
+        assert sorted(jobs) == [(0, False, 0), (0, True, 0), (1, True, 0)]
 
 
 @on_virtual_time

@@ -6,6 +6,12 @@ never joined again. Compacted channels are only merged.
 
 [C561] Each channel has a goal of its own, between half full and full, so channels that fill at the
 same rate become due at different times.
+
+[C930] A join writes every byte again, so one that is due is made only if something needs it. A log
+with more than ``archive_unjoined_slices`` joins its oldest slices until it is back at that number.
+
+[C931] A log with fewer slices joins those that would then get a storage class, and those whose rows
+have added as many bytes to its checkpoints as the join would write.
 """
 
 from __future__ import annotations
@@ -32,6 +38,8 @@ SOON_S = 7 * 86_400
 COLD_SPAN_US = 14 * 86_400_000_000
 # The token of an object has this bit if its storage class was chosen with joins in mind.
 JOINS_BIT = 1 << 63
+# A row takes about 100 bytes of a checkpoint, so in this many it adds up to a block.
+CHECKPOINTS_A_BLOCK = 2_600
 _GOLDEN_RATIO = 0.6180339887
 
 
@@ -62,6 +70,30 @@ def will_be_settled(fold: Fold, vcid: int, old: Sequence[Slice], settings: Strea
         2 * sum(map(weight_of, old)) >= merging.joined_bytes_of(fold, vcid, settings)
         or 2 * (old[-1].last_tick - old[0].first_tick) >= merging.span_us_of(fold, vcid)
     )
+
+
+def excess_slices(fold: Fold, settings: StreamSettings) -> int:
+    """Return how many slices joins should remove from a log, which may be less than 0 [C930]."""
+    return fold.archives.count_slices() - settings.archive_unjoined_slices
+
+
+def awaits_class(fold: Fold, vcid: int, cold_storages: Collection[int]) -> bool:
+    """Return whether a channel's slices get a storage class once they are joined [C931]."""
+    if not cold_storages:
+        return False
+    age_s, _ = limits_of(fold, vcid)
+    return age_s is None or age_s >= merging.LONG_LIVED_S
+
+
+def costly_from(group: Sequence[Slice], settings: StreamSettings) -> int:
+    """Return the tick from which the rows of these slices have cost more than their join [C931]."""
+    blocks = sum(map(weight_of, group)) / len(group) / settings.archive_block_bytes
+    return group[len(group) // 2].last_tick + int(max(blocks, 1) * cheap_for_us(settings))
+
+
+def cheap_for_us(settings: StreamSettings) -> int:
+    """Return the age below which no slice is joined for the sake of checkpoints [C931]."""
+    return CHECKPOINTS_A_BLOCK * settings.checkpoint_age_ms * 1000
 
 
 def is_long_lived(
@@ -100,6 +132,21 @@ def runs_of(
     if not is_joined(fold, vcid, settings):
         return merging.runs_without_joins(fold, vcid, settings, first, is_damaged)
     return _Channel(fold, vcid, settings, now_us, is_damaged, cold_storages).runs(first)
+
+
+def merges_of(
+    fold: Fold,
+    vcid: int,
+    settings: StreamSettings,
+    first: int = 0,
+    *,
+    is_damaged: Callable[[Slice], bool] = lambda _: False,
+    cold_storages: Collection[int] = (),
+) -> Iterator[Run]:
+    """Do the same as ``runs_of``, but keep the slices that only a join could change."""
+    if not is_joined(fold, vcid, settings):
+        return merging.runs_without_joins(fold, vcid, settings, first, is_damaged)
+    return _Channel(fold, vcid, settings, 0, is_damaged, cold_storages).merges(first)
 
 
 def _is_half_full(one: Slice, full_bytes: int, span_us: int) -> bool:
@@ -152,6 +199,40 @@ class _Channel:
                 runs = self._growing(group)
             yield from runs
             first += sum(len(run.slices) for run in runs)
+
+    def merges(self, first: int) -> Iterator[Run]:
+        slices, block_bytes = self._archive.slices, self._settings.archive_block_bytes
+        most_bytes = merging.slice_bytes_of(self._fold, self._vcid, self._settings)
+        while first < len(slices):
+            end, limit = first, min(first + MOST_PARTS, len(slices))
+            while (
+                end < limit
+                and weight_of(slices[end]) < block_bytes
+                and not self._is_left_alone(slices[end])
+            ):
+                end += 1
+            if end == first:
+                yield Run(self._fate_alone(slices[first]), (slices[first],))
+                first += 1
+                continue
+            small, first = slices[first:end], end
+            runs = [Run(Fate.WAITING, small)]
+            if len(small) >= merging.FEWEST:
+                runs = list(merging.merges_among(small, most_bytes, self._span_us, lambda _: False))
+            # Slices that are followed by one which is never merged wait for nothing.
+            is_closed = end < limit and self._fate_alone(slices[end]) is not Fate.WAITING
+            if is_closed and all(run.fate is not Fate.MERGE for run in runs):
+                runs = [Run(Fate.KEPT, small)]
+            yield from (
+                Run(Fate.KEPT, one.slices) if one.fate is Fate.SETTLED else one for one in runs
+            )
+
+    def _fate_alone(self, one: Slice) -> Fate:
+        """Return the fate of a slice that is too large for a merge, or is left alone."""
+        if self._is_damaged(one):
+            is_small = weight_of(one) < self._settings.archive_block_bytes
+            return Fate.WAITING if is_small else Fate.KEPT
+        return Fate.SETTLED if self._is_left_alone(one) else Fate.KEPT
 
     def _is_left_alone(self, one: Slice) -> bool:
         if _is_half_full(one, self._full_bytes, self._span_us) or self._is_damaged(one):

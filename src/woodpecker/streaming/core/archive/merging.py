@@ -1,8 +1,16 @@
-"""How slices are laid out: which are merged, which share an object, and which objects are rewritten."""
+"""How slices are laid out: which are merged, which share an object, and which objects are rewritten.
+
+[C932] Slices below a block do not share an object with many bytes of larger ones. Their merge would
+leave dead bytes in it, for which all the others would have to move.
+
+[C933] In an object that is half dead, a slice near a start that moves waits four intervals before it
+is moved, because it will probably be removed by then. Nothing waits on a short disk, beyond the time
+for which dead bytes may stay, or if half of the whole archive would be dead.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -22,12 +30,19 @@ READABLE_BYTES = 512 << 10
 LONG_LIVED_S = 30 * 86_400
 # Parts of ``archive_dead_age_ms``. The second leaves time for a purge before, and a deletion after.
 JOINED_PATIENCE, DEAD_PATIENCE = 1 / 24, 3 / 4
+# In multiples of ``archive_interval_ms``. The first leaves time to free the space within 15 minutes.
+# The second is larger because a trim removes the messages of many intervals at once.
+MOVE_PATIENCE, NEAR_START = 4, 15
 
 
 class Fate(Enum):
-    """What happens to slices. Those that wait may become due once newer ones have arrived."""
+    """What happens to slices. Those that wait may become due once newer ones have arrived.
+
+    Those that are kept will not be merged, and are joined only if the log needs that [C930].
+    """
 
     SETTLED = auto()
+    KEPT = auto()
     WAITING = auto()
     MERGE = auto()
     JOIN = auto()
@@ -125,6 +140,41 @@ def is_worth_rewriting(
     return stored.dead_tick > 0 and dead_us >= DEAD_PATIENCE * most_us
 
 
+def waiting_objects(
+    fold: Fold, due: Iterable[tuple[ArchiveObject, int]], now_us: int, settings: StreamSettings
+) -> set[int]:
+    """Return the tokens of the objects that may wait for their slices to be removed [C933].
+
+    Args:
+        due: the objects that are worth rewriting, each with the tick since which it has been.
+    """
+    table, waiting = fold.archive_objects, []
+    spare_bytes = 2 * table.live_bytes - table.stored_bytes
+    due_after = now_us - MOVE_PATIENCE * settings.archive_interval_ms * 1000
+    dead_after = now_us - DEAD_PATIENCE * settings.archive_dead_age_ms * 1000
+    for stored, due_tick in due:
+        spare_bytes += stored.size_bytes - stored.used_bytes
+        if due_tick > due_after and stored.dead_tick > dead_after:
+            waiting.append(stored)
+    tokens = set()
+    # The fullest objects would cost most to move, and waste least by waiting.
+    for stored in sorted(waiting, key=lambda one: one.size_bytes / one.used_bytes):
+        spare_bytes -= stored.size_bytes - stored.used_bytes
+        if spare_bytes >= 0:
+            tokens.add(stored.token)
+    return tokens
+
+
+def may_go_soon(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
+    """Return whether a slice is near the start of a channel that has a limit or is trimmed [C933]."""
+    slices, offsets = fold.archives.of(vcid).slices, fold.offsets.get(vcid)
+    if not slices or offsets is None:
+        return False
+    is_moving = offsets.start > 0 or limits_of(fold, vcid) != (None, None)
+    distance_us = one.first_tick - slices[0].first_tick
+    return is_moving and distance_us < NEAR_START * settings.archive_interval_ms * 1000
+
+
 def stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
     """Return whether a slice will neither expire by age, nor be compacted or merged, for long."""
     age_s, _ = limits_of(fold, vcid)
@@ -138,16 +188,28 @@ def stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
     return merged_bytes > slice_bytes_of(fold, vcid, settings) or merged_s > most_s
 
 
-def sharing_objects(fold: Fold, sizes: Mapping[int, int], apart_bytes: int) -> list[list[int]]:
+def apart_by_size(sizes: Sequence[int], settings: StreamSettings) -> list[list[int]]:
+    """Divide new slices among one or two objects, and return their numbers [C932]."""
+    large = [at for at, size in enumerate(sizes) if size >= settings.archive_block_bytes]
+    if len(large) == len(sizes) or sum(sizes[at] for at in large) < settings.archive_apart_bytes:
+        return [list(range(len(sizes)))]
+    return [large, sorted(set(range(len(sizes))).difference(large))]
+
+
+def sharing_objects(
+    fold: Fold, sizes: Mapping[int, int], apart_bytes: int, small: Container[int] = ()
+) -> list[list[int]]:
     """Group channels so that slices which will die together share an object.
 
     Args:
         sizes: by vcid, the bytes to be written.
         apart_bytes: channels with the same retention get their own object if they have this much.
+        small: the channels with less than a block, whose slices will be merged [C932].
     """
     alike: dict[object, list[int]] = {}
     for vcid in sorted(sizes):
-        alike.setdefault((limits_of(fold, vcid), fold.policies.of(vcid).compact), []).append(vcid)
+        kind = limits_of(fold, vcid), fold.policies.of(vcid).compact, vcid in small
+        alike.setdefault(kind, []).append(vcid)
     groups, rest = [], []
     for vcids in alike.values():
         if sum(sizes[vcid] for vcid in vcids) >= apart_bytes:

@@ -117,7 +117,7 @@ def may_replace(fold: Fold, change: Replacement, policy: Policy) -> bool:
     return (
         archive is not None
         and fold.policies.of(change.vcid) == policy
-        and archive.find(change.old) is not None
+        and archive.find(change.old, change.slices) is not None
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import Self
@@ -56,13 +56,18 @@ class Archive(Struct, frozen=True, array_like=True):
         """Return the number of the first slice with a message at ``tick`` or later."""
         return bisect_left(self.slices, tick, key=attrgetter("last_tick"))
 
-    def find(self, places: tuple[tuple[int, int], ...]) -> int | None:
-        """Return the number of the first of these slices, or None unless all follow each other."""
+    def find(self, places: tuple[tuple[int, int], ...], like: Sequence[Slice] = ()) -> int | None:
+        """Return the number of the first of these slices, or None unless all follow each other.
+
+        Args:
+            like: slices that probably begin in the first of them, which spares a search.
+        """
         if not places:
             return 0
         token, at = places[0]
-        # Most replacements are of new slices.
-        for number in reversed(range(len(self.slices))):
+        likely = self.at_offset(like[0].first_offset) if like else len(self.slices)
+        numbers = range(len(self.slices))
+        for number in chain(numbers[likely : likely + 1], reversed(numbers)):
             one = self.slices[number]
             if one.token == token and one.at == at:
                 found = tuple(each.place for each in self.slices[number : number + len(places)])
@@ -205,7 +210,7 @@ class ArchiveTable(VcidTable[Archive]):
     def replace(self, change: Replacement) -> tuple[Slice, ...]:
         """Replace slices that are listed, and return them."""
         before = self[change.vcid]
-        first = before.find(change.old)
+        first = before.find(change.old, change.slices)
         assert first is not None
         end = first + len(change.old)
         old = before.slices[first:end]

@@ -14,8 +14,8 @@
    (``streaming/core/tables/archive.py``).
 4. ``starts.py`` raises the start of each channel whose oldest slices have expired by age or size
    (``streaming/core/archive/expiry.py``). The fold then drops those slices.
-5. In another task, ``merging.py`` merges small slices, joins larger ones, and rewrites objects in
-   which half of the bytes are no longer needed. ``merge_planner.py`` finds that work
+5. In another task, ``merging.py`` merges small slices, joins the oldest larger ones if the log has
+   too many, and rewrites objects that are half dead. ``merge_planner.py`` finds that work
    (``streaming/core/archive/joining.py``), ``joining.py`` streams what is too large for memory, and
    ``purging.py`` rewrites a slice without its trimmed messages.
 6. In a third task, ``compactor.py`` compacts the channels that are due

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
@@ -11,9 +12,16 @@ from woodpecker.client.objects import storages_with_class
 from woodpecker.core.disk_space import PartlyDead
 from woodpecker.streaming.core.archive import joining
 from woodpecker.streaming.core.archive.expiry import limits_of
-from woodpecker.streaming.core.archive.merging import Fate, Run, is_worth_rewriting, weight_of
+from woodpecker.streaming.core.archive.merging import (
+    Fate,
+    Run,
+    is_worth_rewriting,
+    may_go_soon,
+    waiting_objects,
+    weight_of,
+)
 from woodpecker.streaming.core.archive.pacing import Work
-from woodpecker.streaming.core.archive.records import Policy, Slice
+from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
 from woodpecker.streaming.core.features import JOINS
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -56,20 +64,51 @@ class _Progress(Struct):
 
     Attributes:
         offset: the slices below it are settled, or in the backlog.
-        idle: the channel's slices, if nothing was due among them.
+        merged: no slice below this offset will be merged.
+        kept: the end of the last slice that only a join could change.
+        passed: the number of slices beyond ``offset`` that are settled, or in the backlog.
+        no_merges, no_joins: the channel's slices, if no such work was due among them.
+        costly_tick: before it, only a log with too many slices needs a join of this channel.
     """
 
     rules: object
     offset: int = 0
-    unsettled: int = 0
-    idle: tuple[Slice, ...] | None = None
+    merged: int = 0
+    kept: int = 0
+    passed: int = 0
+    no_merges: tuple[Slice, ...] | None = None
+    no_joins: tuple[Slice, ...] | None = None
+    costly_tick: int = 0
+
+
+class _Search(Struct):
+    """How far one pass has looked for the joins of a channel.
+
+    Attributes:
+        slices: those of the channel when the pass came to it. ``at`` counts from the first.
+        merges: the channel's merges in this pass, whose slices no other job may have.
+        is_settled: whether all slices so far are settled, or in the backlog.
+        is_idle: whether nothing was due so far.
+    """
+
+    vcid: int
+    known: _Progress
+    slices: tuple[Slice, ...]
+    at: int
+    runs: Iterator[Run]
+    merges: Sequence[Job]
+    policy: Policy
+    passed: int = 0
+    turn: int = 0
+    is_settled: bool = True
+    is_idle: bool = True
 
 
 class MergePlanner:
     """Plans for either the compacted channels of one leader, or the others.
 
     Attributes:
-        unsettled_slices: those that ``fresh_jobs`` last found due or waiting, without the backlog.
+        unsettled_slices: those that ``fresh_jobs`` last found due, waiting or kept, without the backlog.
         backlog: by vcid and first offset. It has at most one row for every two slices of the fold.
         joined_bytes: by token, how much of an object has died through this leader's joins.
         since_tick: older slices are from before the upgrade to joins, or from an earlier leader.
@@ -88,6 +127,8 @@ class MergePlanner:
         self._progress: dict[int, _Progress] = {}
         self._cold_storages: set[int] = set()
         self._seen = 0
+        self._excess = 0  # the slices that further joins should remove in this pass
+        self._due_ticks: dict[int, int] = {}  # since when each object has been worth rewriting
 
     def channels(self) -> Iterator[int]:
         """Yield each vcid that belongs to this planner at the moment when it is yielded."""
@@ -97,50 +138,154 @@ class MergePlanner:
                 yield vcid
 
     async def fresh_jobs(self) -> list[Job]:
-        """Return the merges and joins that are due, and add those of old slices to the backlog."""
-        fold, jobs, progress = self._fold, [], {}
+        """Return the merges and joins to be made, and add the joins of old slices to the backlog."""
+        fold, merges, progress = self._fold, dict[int, list[Job]](), {}
         if fold.archives and not self._compacted:
             self._cold_storages = await storages_with_class(self._leader.log.objects)
         self._pace.start()
+        self._excess = joining.excess_slices(fold, self._leader.settings)
         for vcid in self.channels():
             if not self._has_joins and fold.features >= JOINS:
                 self._has_joins, self.since_tick = True, fold.last_tick
             rules = limits_of(fold, vcid), fold.policies.of(vcid), self._has_joins
             known = self._progress.get(vcid)
             progress[vcid] = known if known and known.rules == rules else _Progress(rules)
-            if progress[vcid].idle is not fold.archives[vcid].slices:
-                jobs += await self._plan(vcid, progress[vcid])
+            if progress[vcid].no_merges is not fold.archives[vcid].slices:
+                merges[vcid] = await self._merges(vcid, progress[vcid])
             await self._count(1)
         self._progress = progress
-        self.unsettled_slices = sum(one.unsettled for one in progress.values())
+        jobs = [job for some in merges.values() for job in some]
+        self._excess -= sum(len(job.old) - 1 for job in jobs)
+        self._excess -= sum(old.slices - 1 for old in self.backlog.values())
+        jobs += await self._joins(merges)
+        self.unsettled_slices = 0
+        for vcid, known in progress.items():
+            archive = fold.archives.of(vcid)
+            later = len(archive.slices) - archive.at_offset(known.offset)
+            self.unsettled_slices += max(later - known.passed, 0)
+            await self._count(1)
         return jobs
 
-    async def _plan(self, vcid: int, known: _Progress) -> list[Job]:
-        slices, policy = self._fold.archives[vcid].slices, self._fold.policies.of(vcid)
-        jobs: list[Job] = []
-        turns = Counter[Fate]()
+    async def _merges(self, vcid: int, known: _Progress) -> list[Job]:
+        """Plan a channel's merges. Each slice that is kept is looked at only once."""
+        leader, archive, jobs = self._leader, self._fold.archives[vcid], list[Job]()
+        policy, damaged = self._fold.policies.of(vcid), leader.archive.damaged
+        if known.offset < known.merged:
+            # What was joined in the last pass may be settled now.
+            for fate, old in self._merge_runs(vcid, known.offset):
+                if fate is not Fate.SETTLED or old[-1].end_offset > known.merged:
+                    break
+                known.offset, known.passed = old[-1].end_offset, 0
         # A compaction can shrink any slice, so none is settled for good.
-        is_settled, known.unsettled = not self._compacted, 0
-        for fate, old in self._runs(vcid, known.offset):
-            first, last = old[0], old[-1]
-            if fate is Fate.JOIN and last.last_tick <= self.since_tick:
-                self.backlog[vcid, first.first_offset] = OldRange(
-                    vcid, first.first_offset, last.end_offset, last.last_tick, len(old)
-                )
-                is_settled &= joining.will_be_settled(self._fold, vcid, old, self._leader.settings)
-            elif fate is not Fate.SETTLED:
-                is_settled = False
-                known.unsettled += len(old)
-                if fate is not Fate.WAITING:
-                    jobs.append(
-                        Job(vcid, old, _size_of(old), policy, fate is Fate.MERGE, turns[fate])
-                    )
-                    turns[fate] += 1
+        is_merged, passed = not self._compacted, 0
+        is_settled = is_merged and known.offset >= known.merged
+        for fate, old in self._merge_runs(vcid, max(known.offset, known.merged)):
+            is_settled &= fate is Fate.SETTLED
+            is_merged &= fate is Fate.SETTLED or fate is Fate.KEPT
+            if fate is Fate.MERGE:
+                jobs.append(Job(vcid, old, _size_of(old), policy, is_merge=True, turn=len(jobs)))
+            elif fate is Fate.KEPT:
+                known.kept = old[-1].end_offset
+            elif fate is Fate.SETTLED and not is_settled:
+                passed += len(old)
+            if is_merged:
+                known.merged = old[-1].end_offset
             if is_settled:
-                known.offset = last.end_offset
+                known.offset = known.merged
             await self._count(len(old))
-        known.idle = None if jobs or self._leader.archive.damaged.has_any(vcid) else slices
+        if known.kept <= known.offset:
+            known.passed = passed
+        known.no_merges = None if jobs or damaged.has_any(vcid) else archive.slices
         return jobs
+
+    async def _joins(self, merges: dict[int, list[Job]]) -> list[Job]:
+        """Return the joins that the log needs, the oldest first [C930].
+
+        In the order of time, the slices that share an object leave it at about the same time.
+        """
+        jobs, searches = [], list[tuple[int, int, _Search]]()
+        for vcid, known in list(self._progress.items()):
+            if search := self._search(vcid, known, merges.get(vcid, ())):
+                heapq.heappush(searches, (search.slices[search.at].first_tick, vcid, search))
+            await self._count(1)
+        while searches:
+            _, vcid, search = heapq.heappop(searches)
+            if not self._may_need_join(vcid, search.known, search.slices[search.at]):
+                continue
+            run = next(search.runs)
+            search.at += len(run.slices)
+            if job := self._job_for(search, run):
+                jobs.append(job)
+            if search.at < len(search.slices):
+                heapq.heappush(searches, (search.slices[search.at].first_tick, vcid, search))
+            else:
+                search.known.passed = search.passed
+                if search.is_idle and not self._leader.archive.damaged.has_any(vcid):
+                    search.known.no_joins = search.slices
+            await self._count(len(run.slices))
+        return jobs
+
+    def _search(self, vcid: int, known: _Progress, merges: Sequence[Job]) -> _Search | None:
+        fold, archive = self._fold, self._fold.archives.of(vcid)
+        has_kept = known.kept > known.offset or joining.awaits_class(
+            fold, vcid, self._cold_storages
+        )
+        if not has_kept or known.no_joins is archive.slices:
+            return None
+        at = archive.at_offset(known.offset)
+        if at == len(archive.slices) or not joining.is_joined(fold, vcid, self._leader.settings):
+            return None
+        runs = self._runs(vcid, known.offset)
+        return _Search(vcid, known, archive.slices, at, runs, merges, fold.policies.of(vcid))
+
+    def _may_need_join(self, vcid: int, known: _Progress, first: Slice) -> bool:
+        """Return False if no join from this slice on is needed, without planning any [C931]."""
+        if self._excess > 0 or joining.awaits_class(self._fold, vcid, self._cold_storages):
+            return True
+        earliest = first.first_tick + joining.cheap_for_us(self._leader.settings)
+        return self._leader.sequencer.age_clock_us >= max(earliest, known.costly_tick)
+
+    def _needed_from(self, vcid: int, old: Sequence[Slice]) -> int:
+        """Return the tick from which a log that has few slices needs this join [C931]."""
+        if joining.awaits_class(self._fold, vcid, self._cold_storages):
+            return 0
+        return joining.costly_from(old, self._leader.settings)
+
+    def _job_for(self, search: _Search, run: Run) -> Job | None:
+        """Note the next run of a search, and return a job if it is to be done in this pass."""
+        vcid, known, (fate, old) = search.vcid, search.known, run
+        first, last, job = old[0], old[-1], None
+        is_due = fate is Fate.JOIN or fate is Fate.MERGE
+        is_free = is_due and not any(
+            one.old[0].first_offset < last.end_offset
+            and first.first_offset < one.old[-1].end_offset
+            for one in search.merges
+        )
+        if is_free and fate is Fate.JOIN and self._excess <= 0:
+            known.costly_tick = self._needed_from(vcid, old)
+            is_free = self._leader.sequencer.age_clock_us >= known.costly_tick
+        is_old = is_free and fate is Fate.JOIN and last.last_tick <= self.since_tick
+        if is_old:
+            before = self.backlog.get((vcid, first.first_offset))
+            self._excess -= len(old) - (before.slices if before else 1)
+            self.backlog[vcid, first.first_offset] = OldRange(
+                vcid, first.first_offset, last.end_offset, last.last_tick, len(old)
+            )
+            search.is_settled &= joining.will_be_settled(
+                self._fold, vcid, old, self._leader.settings
+            )
+        elif fate is not Fate.SETTLED:
+            search.is_settled = False
+            search.is_idle &= not is_due
+            if is_free:
+                job = Job(vcid, old, _size_of(old), search.policy, fate is Fate.MERGE, search.turn)
+                search.turn += 1
+                self._excess -= len(old) - 1
+        if search.is_settled:
+            known.offset, known.passed = last.end_offset, 0
+        elif is_old or fate is Fate.SETTLED:
+            search.passed += len(old)
+        return job
 
     def old_jobs(self, old: OldRange) -> list[Job]:
         """Plan a row of the backlog again, because its slices may have been moved or removed."""
@@ -150,11 +295,26 @@ class MergePlanner:
                 jobs.append(Job(old.vcid, slices, _size_of(slices), policy))
             if slices[-1].end_offset >= old.end_offset:
                 break
+        now_us = self._leader.sequencer.age_clock_us
+        is_early = any(now_us < self._needed_from(old.vcid, job.old) for job in jobs)
+        if is_early and joining.excess_slices(self._fold, self._leader.settings) <= 0:
+            self.look_again(old.vcid)
+            return []
         return jobs
 
     def look_again(self, vcid: int) -> None:
         """Forget which slices of a channel are settled."""
         self._progress.pop(vcid, None)
+
+    def _merge_runs(self, vcid: int, offset: int) -> Iterator[Run]:
+        return joining.merges_of(
+            self._fold,
+            vcid,
+            self._leader.settings,
+            self._fold.archives.of(vcid).at_offset(offset),
+            is_damaged=self._leader.archive.damaged.has,
+            cold_storages=self._cold_storages,
+        )
 
     def _runs(self, vcid: int, offset: int) -> Iterator[Run]:
         leader = self._leader
@@ -170,38 +330,51 @@ class MergePlanner:
 
     async def moves(self) -> list[Job]:
         """Return a job for each slice in an object that is worth rewriting."""
+        fold, settings = self._fold, self._leader.settings
         self._pace.start()
-        due = await self._due_objects() if self._progress else set()
+        due, waiting = await self._due_objects() if self._progress else (set(), set())
+        # A log whose joins have just brought it below its bound will soon make more.
+        is_joining = bool(due) and (
+            joining.excess_slices(fold, settings) > -joining.MOST_PARTS or bool(self._cold_storages)
+        )
         jobs: list[Job] = []
         for vcid in self.channels() if due else ():
-            slices, policy = self._fold.archives[vcid].slices, self._fold.policies.of(vcid)
+            slices, policy = fold.archives[vcid].slices, fold.policies.of(vcid)
             for first in range(0, len(slices), STEP_SLICES):
                 some = slices[first : first + STEP_SLICES]
                 jobs += [
                     Job(vcid, (one,), one.size_bytes, policy)
                     for one in some
-                    if one.token in due and self._may_move(vcid, one)
+                    if one.token in due
+                    and not (one.token in waiting and may_go_soon(fold, vcid, one, settings))
+                    and self._may_move(vcid, one, is_joining=is_joining)
                 ]
                 await self._count(len(some))
         return jobs
 
-    async def _due_objects(self) -> set[int]:
+    async def _due_objects(self) -> tuple[set[int], set[int]]:
+        """Return the tokens of the objects that are worth rewriting, and of those that may wait."""
         now_us, settings = self._leader.sequencer.clock_us, self._leader.settings
-        table, joined, due = self._fold.archive_objects, self.joined_bytes, set[int]()
+        table, joined, due = self._fold.archive_objects, self.joined_bytes, list[ArchiveObject]()
         for token in [token for token in joined if token not in table]:
             del joined[token]
         if self._leader.disk.room.is_short:
-            return await self._due_on_short_disk()
-        objects = list(table.values())
+            return await self._due_on_short_disk(), set()
+        objects, ticks = list(table.values()), dict[int, int]()
         for first in range(0, len(objects), STEP_SLICES):
             some = objects[first : first + STEP_SLICES]
-            due.update(
-                one.token
-                for one in some
-                if one.dead_tick and is_worth_rewriting(one, now_us, settings, joined[one.token])
-            )
+            for one in some:
+                if one.dead_tick and is_worth_rewriting(one, now_us, settings, joined[one.token]):
+                    due.append(one)
+                    ticks[one.token] = self._due_ticks.get(one.token) or self._due_tick(one, now_us)
             await self._count(len(some))
-        return due
+        self._due_ticks = ticks
+        since = zip(due, ticks.values(), strict=True)
+        return set(ticks), waiting_objects(self._fold, since, now_us, settings)
+
+    def _due_tick(self, stored: ArchiveObject, now_us: int) -> int:
+        # An earlier leader may have waited already, and takeovers must not prolong that.
+        return stored.dead_tick if stored.dead_tick < self._leader.archive.leader_tick else now_us
 
     async def _due_on_short_disk(self) -> set[int]:
         now_us, settings = self._leader.sequencer.clock_us, self._leader.settings
@@ -221,14 +394,15 @@ class MergePlanner:
             await self._count(len(some))
         return await self._leader.disk.to_rewrite(found) if found else set()
 
-    def _may_move(self, vcid: int, one: Slice) -> bool:
+    def _may_move(self, vcid: int, one: Slice, *, is_joining: bool) -> bool:
         leader, settings = self._leader, self._leader.settings
         stored = self._fold.archive_objects.get(one.token)
         if stored is None or leader.archive.damaged.has(one):
             return False
         # Nothing records why bytes died under an earlier leader, but here joins are the likely cause.
         if (
-            stored.dead_tick < leader.archive.leader_tick
+            is_joining
+            and stored.dead_tick < leader.archive.leader_tick
             and not leader.disk.room.is_short
             and weight_of(one) >= settings.archive_block_bytes
             and joining.may_be_joined(self._fold, vcid, one, settings)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from itertools import groupby
 from operator import attrgetter
 
@@ -15,7 +15,7 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.slices import BlockCopier, joined_slice, stored_blocks
 from woodpecker.streaming.core.archive import pacing, slowing
 from woodpecker.streaming.core.archive.joining import will_be_settled
-from woodpecker.streaming.core.archive.merging import sharing_objects
+from woodpecker.streaming.core.archive.merging import apart_by_size, sharing_objects, weight_of
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import Replacement
 from woodpecker.streaming.core.memory import Purpose
@@ -225,18 +225,22 @@ class Merger:
         store = self._leader.archive
         found = await store.read_many([one for job in jobs for one in job.old])
         pace.start()
-        with store.new_object() as new:
-            changes = []
-            for job in jobs:
-                missing = [one for one in job.old if one.place not in found]
-                for one in missing:
-                    # This ignores a slice that has expired meanwhile.
-                    store.damaged.add(job.vcid, one.place, f"{store.where(one)} is missing")
-                if not missing:
-                    changes += await self._replacement(job, found, new, pace)
+        sizes = [sum(map(weight_of, job.old)) for job in jobs]
+        with ExitStack() as stack:
+            changes, objects = [], []
+            for numbers in apart_by_size(sizes, self._leader.settings):
+                objects.append(new := stack.enter_context(store.new_object()))
+                for job in (jobs[number] for number in numbers):
+                    missing = [one for one in job.old if one.place not in found]
+                    for one in missing:
+                        # This ignores a slice that has expired meanwhile.
+                        store.damaged.add(job.vcid, one.place, f"{store.where(one)} is missing")
+                    if not missing:
+                        changes += await self._replacement(job, found, new, pace)
             found.clear()
-            await store.write(new, pace)
-            admitted = store.replace(changes, [new], {job.vcid: job.policy for job in jobs})
+            for new in objects:
+                await store.write(new, pace)
+            admitted = store.replace(changes, objects, {job.vcid: job.policy for job in jobs})
         places = {one.old[0] for one in admitted}
         return [job for job in jobs if job.old[0].place in places]
 

@@ -42,6 +42,8 @@ SETTINGS = {
     "archive_block_bytes": 4 << 10,
     "archive_slice_bytes": 256 << 10,
 }
+# A log crosses this bound during the run. Earlier releases have no such setting, and always join.
+BOUND = {"archive_unjoined_slices": 20}
 # The index of offsets and the notes of a split are found by their names, without any record.
 UNNAMED = "offsets/", "needs/", "origin"
 NEWEST = 20  # about as many of a partition's messages are not recorded in the archive yet
@@ -58,7 +60,7 @@ ROUNDS = re.compile(
 async def archive_kills(run: Run, kills: int, mode: str) -> None:
     """Kill, trim and split while several rounds of archiving are in flight. It is always heavy."""
     run.is_heavy = True
-    cluster = await Cluster(run, settings=SETTINGS).start(3)
+    cluster = await Cluster(run, settings=SETTINGS | ({} if run.release else BOUND)).start(3)
     load = await cluster.load(
         clients=(*ALL, "retention"), rate=9, burst=3, pace_s=0.8, sizes=(500, 5000)
     )

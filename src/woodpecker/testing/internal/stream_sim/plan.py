@@ -318,6 +318,7 @@ def with_joins(settings: StreamSettings) -> StreamSettings:
         # The larger joins are streamed, and the others are built in memory.
         archive_object_bytes=2_600,
         archive_slice_bytes=2_000,
+        archive_unjoined_slices=0,
         archive_dead_age_ms=2_000,
     )
 
@@ -338,8 +339,10 @@ def with_tiny_archive(rng: random.Random, settings: StreamSettings) -> StreamSet
         free_patience_ms=rng.choice((1, 1_500)),
         sweep_interval_ms=8_000,
     )
-    joined_bytes = max(settings.archive_built_bytes, rng.choice((300, 1_500, 1_500, 6_000)))
-    return replace(settings, archive_slice_bytes=joined_bytes)
+    # Most logs begin below their bound on slices and then cross it, some again after each trim.
+    joined_bytes, unjoined = rng.choice(((300, 0), (1_500, 5), (1_500, 20), (6_000, 10)))
+    joined_bytes = max(settings.archive_built_bytes, joined_bytes)
+    return replace(settings, archive_slice_bytes=joined_bytes, archive_unjoined_slices=unjoined)
 
 
 def draw_weather(rng: random.Random, faults: tuple[Fault, ...], intensity: float) -> Weather:
