@@ -7,6 +7,7 @@ this store are only checked for damage.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
+from itertools import chain, repeat
 
 from woodpecker.client.channel_snapshots import SnapshotLog
 from woodpecker.client.environment import Environment
@@ -37,15 +38,21 @@ class Bounds:
     end: int
     history: History
 
+    def has_passed(self, place: Place) -> bool:
+        """Whether messages that follow a snapshot's place were removed."""
+        if place == NOTHING:
+            return bool(self.start.offset)
+        return self.start.is_missed_from(Position(place.seq, place.index, term=place.term))
+
     def continues(self, place: Place) -> bool:
         """Whether the partition has everything from a snapshot's place on."""
         if place == NOTHING:
-            return not self.start.offset
+            return not self.has_passed(place)
         origin = PartitionId(place.vcid, created_tick=place.created_tick)
         position = Position(place.seq, place.index, term=place.term).of(origin)
         return (
             self.history.refusal_of_origin(position, self.partition, "") is None
-            and not self.start.is_missed_from(position)
+            and not self.has_passed(place)
             and place.seq <= self.end
             and self.history.refusal(position) is None
         )
@@ -76,20 +83,27 @@ class Channels:
 
     def continue_from(self, owner: Owner, places: tuple[Place, ...]) -> bool | None:
         """Whether a replica can go on from these places, or None if its channel is not here."""
-        first = owner.channel if owner.is_whole else owner.channel.removesuffix(":0")
-        if (
-            first not in self._bounds
-            or self._bounds[first].partition.created_tick != owner.created_tick
-        ):
+        if (found := self._partitions_of(owner)) is None:
             return None
-        count = self._counts.get(first, 1) if owner.is_whole else 1
-        found = [self._bounds.get(partition_name(first, number)) for number in range(count)]
-        places += (NOTHING,) * (count - len(places))
+        places += (NOTHING,) * (len(found) - len(places))
         # A partition is unknown only if its log is damaged, which is reported on its own.
-        return len(places) == count and all(
+        return len(places) == len(found) and all(
             bounds is None or bounds.continues(place)
             for bounds, place in zip(found, places, strict=True)
         )
+
+    def have_passed(self, owner: Owner, places: tuple[Place, ...]) -> bool:
+        """Whether some partition has removed messages that follow these places."""
+        pairs = zip(self._partitions_of(owner) or (), chain(places, repeat(NOTHING)), strict=False)
+        return any(bounds is not None and bounds.has_passed(place) for bounds, place in pairs)
+
+    def _partitions_of(self, owner: Owner) -> list[Bounds | None] | None:
+        first = owner.channel if owner.is_whole else owner.channel.removesuffix(":0")
+        bounds = self._bounds.get(first)
+        if bounds is None or bounds.partition.created_tick != owner.created_tick:
+            return None
+        count = self._counts.get(first, 1) if owner.is_whole else 1
+        return [self._bounds.get(partition_name(first, number)) for number in range(count)]
 
 
 async def read_channels(env: Environment) -> Channels:
@@ -137,6 +151,30 @@ async def can_start(
     return False
 
 
+async def is_overtaken(log: SnapshotLog, listing: Listing, channels: Channels) -> bool:
+    """Whether trims or retention have left a replica nothing to start from in the store [C885].
+
+    Starts only move forward, so a list that is still the same fits no later state either.
+    """
+    owner = listing.owner
+    if not channels.have_passed(owner, ()):
+        return False
+    for one in listing.kept:
+        head = await log.head_if_intact(owner, one)
+        if head is None or not channels.have_passed(owner, head.places):
+            return False
+    return listing in await log.listings()
+
+
+def how_to_remove(log: SnapshotLog, owner: Owner) -> str:
+    """Return a sentence with the commands that delete all that a replica has left."""
+    return (
+        f"If the replica is no longer used, run `woodpecker subscription delete {owner.channel} "
+        f"{owner.subscription_in(log.name)}` and `woodpecker cursor delete {log.name} "
+        f"{snapshots.CURSOR_PREFIX}{owner.name} --force`"
+    )
+
+
 async def stranded(
     log: SnapshotLog,
     listings: Iterable[Listing],
@@ -147,8 +185,7 @@ async def stranded(
     return [
         Corrupt(
             f"log {log.name!r}: {one.owner} cannot start, because no intact snapshot lies between "
-            f"the start and the end of its channel: {ADVICE}. If the replica is no longer used, run "
-            f"`woodpecker cursor delete {log.name} {snapshots.CURSOR_PREFIX}{one.owner.name} --force`",
+            f"the start and the end of its channel: {ADVICE}. {how_to_remove(log, one.owner)}",
             where=f"log {log.name!r}: the snapshots of {one.owner}",
         )
         for one in listings

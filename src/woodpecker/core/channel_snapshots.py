@@ -5,8 +5,8 @@ and each has a *head*, which is one more object with a position for each partiti
 
 [C850] A snapshot is listed only after its parts and its head are stored, and only if it is at or
 beyond the newest valid one in every partition. So each listed snapshot contains all older ones, and
-a slow replica cannot evict the usable ones. Its number is never below that of the newest listed
-one, so C253 decides about garbage.
+a slow replica cannot evict the usable ones. Its number is above that of the newest listed one,
+so of two savers that began together only one evicts anything, and C253 decides about garbage.
 
 [C851] The subscription that holds the channel's messages moves only to the oldest snapshot of a
 full list, and only after that list is stored. The channel is trimmed no further.
@@ -14,6 +14,12 @@ full list, and only after that list is stored. The channel is trimmed no further
 [C852] Whoever moves that subscription or trims reads the list first, and then checks that no backup
 holds the log [L33]. A backup reads the list under its hold and before its cut. So the snapshots
 that it copies are neither ahead of its cut nor behind the channel's start.
+
+[C883] A state needs every tombstone from its place on, except those whose older values were gone
+before it was begun. If compaction has removed one that it needs, it cannot be continued.
+
+[C884] A running replica replaces its state only with a snapshot that contains all it has applied,
+unless a restore has cut that off.
 """
 
 from __future__ import annotations
@@ -38,7 +44,7 @@ class Place:
     Attributes:
         seq, index, tick, low, term: as in ``Position``.
         vcid, created_tick: which partition it is. A restore keeps only the second.
-        tombstones_end: where the removed tombstones ended when the state was known to lack none.
+        tombstones_end: the state needs no tombstone below it [C883].
     """
 
     seq: int
@@ -71,6 +77,11 @@ class Owner:
     def name(self) -> str:
         """The name under which the list and its objects are stored."""
         return short_name(f"{self.replica}@{self.channel}")
+
+    def subscription_in(self, log: str) -> str:
+        """Return the name of the subscription that holds messages for the snapshots in a log."""
+        suffix = "" if self.is_whole else f":{self.channel.rpartition(':')[2]}"
+        return f"replica.{short_name(f'{self.replica}@{log}{suffix}')}"
 
     def __str__(self) -> str:
         return f"replica {self.replica!r} of channel {self.channel!r}"
@@ -119,6 +130,11 @@ def covers(places: Sequence[Place], others: Sequence[Place]) -> bool:
     return all(own >= other for own, other in zip_longest(places, others, fillvalue=NOTHING))
 
 
+def lacks_tombstone(place: Place, removed_end: tuple[int, int]) -> bool:
+    """Whether a state needs a tombstone below the end of those that are removed [C883]."""
+    return max((place.seq, place.index), place.tombstones_end) < removed_end
+
+
 def listed(
     kept: Kept, new: Head, keep: int, invalid: Collection[Snapshot], newest: Sequence[Place]
 ) -> Kept | None:
@@ -127,7 +143,7 @@ def listed(
     Args:
         newest: the places of the first snapshot in ``kept`` that is not invalid, if there is one.
     """
-    if snapshots.is_outdated(kept, new.snapshot.seq) or not covers(new.places, newest):
+    if new.snapshot.seq < next_number(kept) or not covers(new.places, newest):
         return None
     return (new.snapshot, *(one for one in kept if one not in invalid))[:keep]
 

@@ -218,6 +218,7 @@ class Subscribe:
         unpacks_lazily: that holds with an end too, because frames are unpacked one at a time.
         marks_nulls: records that the server unpacks may get the property ``unpacking.NULLS``.
         joins: a batch may be divided by the credit, because the client heeds ``Data.more`` [C800].
+        needs_tombstones_from: refuse it rather than let it miss a tombstone from here on [C883].
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -231,6 +232,7 @@ class Subscribe:
     unpacks_lazily: bool = False
     marks_nulls: bool = False
     joins: bool = False
+    needs_tombstones_from: Position | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -31,7 +31,7 @@ from woodpecker.app.backup.locating import refuse_inside_store
 from woodpecker.app.backup.planning import Plan, SplitMeanwhile, planning
 from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.backup.records import layout_of
-from woodpecker.app.replica_checks import Channels, stranded
+from woodpecker.app.replica_checks import Channels, is_overtaken, stranded
 from woodpecker.client.channel_snapshots import listings_in
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
@@ -40,6 +40,7 @@ from woodpecker.client.held_deletions import seeing_deleted
 from woodpecker.client.holds import PATIENCE_S, holding
 from woodpecker.client.log import Log, snapshot_log_of
 from woodpecker.codec.records import LastBackup
+from woodpecker.core.channel_snapshots import Listing
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.file_names import new_file_for
@@ -194,6 +195,20 @@ async def _copy_once(
     return backup, problems
 
 
+async def _check_replicas(
+    log: Log, listings: list[Listing], channels: Channels, copied: Container[str]
+) -> list[Corrupt]:
+    """Return an error for each replica that cannot start from the copy, but might from the store."""
+    saved, problems = snapshot_log_of(log), []
+    for listing in listings:
+        for error in await stranded(saved, [listing], channels, copied):
+            if await is_overtaken(saved, listing, channels):
+                _log.warning("the backup lacks nothing that the store has, but in both, %s", error)
+            else:
+                problems.append(error)
+    return problems
+
+
 def _missing(name: str, error: WoodpeckerError) -> WoodpeckerError:
     return as_one(f"log {name!r} is missing", [error])
 
@@ -282,9 +297,7 @@ class _Copier:
             problems.append(overtaken(name, TRIMMED))
         if self._channels is not None:
             listings = listings_in(snapshot.cursors)
-            problems += await stranded(
-                snapshot_log_of(log), listings, self._channels, output.digests
-            )
+            problems += await _check_replicas(log, listings, self._channels, output.digests)
         self.problems += problems
         self.short_logs += [name] if problems else []
         return report

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from weakref import WeakValueDictionary
 
 from woodpecker.core.ids import check_name
@@ -18,6 +19,7 @@ from woodpecker.core.store_errors import StoreRefused
 from woodpecker.core.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_waves, together
+from woodpecker.streaming.coordinator.aligning import align_ticks
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
@@ -243,6 +245,7 @@ class Changes:
             must_check and not await self._resend(record)
         ):
             version = await self._change_retention(record, wanted)
+        await self._align_if_growing(record, count)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             before = _still(record, before, version)
@@ -335,7 +338,9 @@ class Changes:
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if count > record.partitions:
             await self._partitions.check(record.name, count)
-            made = await self._partitions.make(record, record.partitions, count)
+            # Replicas know an added partition by its being younger than partition 0.
+            align = partial(self._align, [record])
+            made = await self._partitions.make(record, record.partitions, count, align)
             await align_added(self._owners, record, made)
             steps = (
                 self._inheriting.prepare(record, count),
@@ -343,6 +348,16 @@ class Changes:
             )
             await together(lambda step: step, steps)
         return count
+
+    async def _align_if_growing(self, record: VchannelRecord, count: int) -> None:
+        """Make the ticks of all partitions agree, just before keys begin to move [C882]."""
+        if count > record.partitions:
+            known = self._catalog.channels
+            names = (partition_name(record.name, at) for at in range(count))
+            await self._align([known[name] for name in names if name in known])
+
+    async def _align(self, parts: list[VchannelRecord], logs: Iterable[str] = ()) -> None:
+        await align_ticks(self._owners, [*map(self._owners.holder, parts), *logs])
 
     async def _keep(self, record: VchannelRecord, retention: Retention) -> None:
         """Set the age of a partition: first in its log, where it takes effect."""

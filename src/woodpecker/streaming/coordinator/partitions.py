@@ -41,6 +41,7 @@ Result = TypeVar("Result")
 Make = Callable[[CreateChannel, str], Awaitable[VchannelRecord]]
 Work = Callable[[], Coroutine[object, object, list[VchannelRecord]]]
 Spread = Callable[[VchannelRecord, int], AbstractAsyncContextManager[Sequence[str]]]
+Prepare = Callable[[Iterable[str]], Awaitable[None]]
 
 
 class Partitions:
@@ -90,9 +91,16 @@ class Partitions:
             if record.name in wanted and record.topic != topic:
                 raise _taken(record.name, topic)
 
-    async def make(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
-        """Those from ``begin`` to ``end``, in different logs where they can be. Raises: as ``check``."""
-        return await self._shared(topic, end, partial(self._make_all, topic, begin, end))
+    async def make(
+        self, topic: VchannelRecord, begin: int, end: int, prepare: Prepare | None = None
+    ) -> list[VchannelRecord]:
+        """Create those from ``begin`` to ``end``, in different logs where they can be.
+
+        Args:
+            prepare: is called with the names of these logs first.
+        Raises: as ``check``.
+        """
+        return await self._shared(topic, end, partial(self._make_all, topic, begin, end, prepare))
 
     async def _shared(self, topic: VchannelRecord, count: int, work: Work) -> list[VchannelRecord]:
         """Thousands take longer than a caller waits, so a repeated call waits for the same work."""
@@ -116,7 +124,9 @@ class Partitions:
         """Cancel the creations and deletions that are under way."""
         await cancel_and_wait(*self._changing.values())
 
-    async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
+    async def _make_all(
+        self, topic: VchannelRecord, begin: int, end: int, prepare: Prepare | None
+    ) -> list[VchannelRecord]:
         async def one(index: int) -> VchannelRecord:
             name = partition_name(topic.name, index)
             request = CreateChannel(
@@ -137,6 +147,8 @@ class Partitions:
             places = self._places(
                 [partition_name(topic.name, at) for at in range(begin, end)], dealt
             )
+            if prepare is not None:
+                await prepare(places.values())
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
             first = await self._each(one, range(begin, begin + alone))

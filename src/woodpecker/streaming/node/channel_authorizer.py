@@ -171,7 +171,7 @@ class ChannelAuthorizer:
     def note_done(self, request: Request[Any], fold: Fold) -> None:
         """Add a successful request to the audit log if it drops messages or a cursor position."""
         match request:
-            case requests.AppendControl(kind="vc-trim", vcid=vcid):
+            case requests.AppendControl(kind="vc-trim", vcid=vcid) if request.trim_before:
                 what = "trim channel"
             case requests.CommitCursor(reset=True, vcid=vcid):
                 what = f"reset subscription {request.cursor} of"

@@ -40,6 +40,7 @@ from woodpecker.streaming.core.write.orders import (
     judge_policy,
     judge_trim,
 )
+from woodpecker.streaming.core.write.ticks import ALIGN_TICKS
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -71,6 +72,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     read_bytes, own_bytes = read_bytes + sliced, own_bytes + sliced
     fold = leader.sequencer.fold
     archive = fold.archives.of(request.vcid)
+    clean = archive.at_offset(archive.clean_offset)
     return requests.ReadPoint(
         position=position,
         read_bytes=read_bytes,
@@ -80,6 +82,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
         archived_bytes=archive.content_bytes,
         created_tick=channel.tick,
         tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
+        clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
         originals=leader.history.originals_of(request.vcid),
     )
 
@@ -152,6 +155,9 @@ async def append_control(
         if refusal := leader.pressure_on(request.vcid, _BROADCASTS, 0).refusal:
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
+    if request.kind == ALIGN_TICKS:
+        tick = leader.sequencer.align_clock(request.tick)
+        return requests.ControlWritten(position=Position(-1, tick=tick))
     if request.kind in _LEVELS:
         await leader.require_level(*_LEVELS[request.kind])
     if request.kind == "broadcasts":

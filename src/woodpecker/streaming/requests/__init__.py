@@ -58,6 +58,7 @@ class ReadPoint:
     archived_bytes: int = 0  # the part of them that is in its archive
     created_tick: int = 0  # tells it from channels of the same name; a restore keeps it
     tombstones_end: Position | None = None  # after the last tombstone that compaction has removed
+    clean_end: Position | None = None  # the tombstones below it have no older values left
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
 
@@ -192,6 +193,7 @@ class AppendControl(Request["ControlWritten"]):
     ``kind``: vc-create, vc-delete, vc-trim, vc-keep, vc-policy (a Policy as msgpack in ``payload``), broadcast.
     The kind broadcasts writes ``broadcasts`` in their order, and stops at one that it refuses.
     The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
+    The kind align-ticks writes nothing. It moves the tick clock forward to ``tick``, and returns its reading.
     """
 
     pchannel: str
@@ -208,6 +210,7 @@ class AppendControl(Request["ControlWritten"]):
     type: str = ""
     version: int | None = None  # vc-keep is refused if the channel's policy has a later one
     broadcasts: Sequence[BroadcastCopy] = ()
+    tick: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

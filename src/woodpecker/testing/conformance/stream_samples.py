@@ -168,6 +168,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         unpacks=True,
         unpacks_lazily=True,
         marks_nulls=True,
+        needs_tombstones_from=PLACE,
     ),
     frames.Subscribe(
         consumer=3,
@@ -387,6 +388,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             archived_bytes=5,
             created_tick=4,
             tombstones_end=PLACE,
+            clean_end=PLACE,
             originals={3: 70},
         ),
     ),
@@ -457,6 +459,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             retention_bytes=9,
             broadcast_id=4,
             broadcast_floor=2,
+            tick=7,
             payload=b"\x00p",
             type="t",
             broadcasts=[

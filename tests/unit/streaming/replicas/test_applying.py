@@ -223,10 +223,11 @@ async def test_only_a_trim_needs_more_than_the_permission_to_read(monkeypatch):
         await admin.broadcast(["db"], b"X", barrier=True)
         async with Rows().of(channel, saved, keep_snapshots=1) as replica:
             await replica.snapshot()
-        async with (state := Rows()).of(channel, saved, keep_snapshots=1, trim=True) as replica:
-            with pytest.raises(wp.InvalidRequest, match="manage"):
-                await replica.snapshot()
-        assert (state.seen, state.loads) == (["X"], 1)
+        with pytest.raises(wp.InvalidRequest, match="manage"):
+            await Rows().of(channel, saved, name="other", trim=True)
+        assert len(await channel.subscriptions()) == channel.partitions
+        async with (state := Rows()).of(channel, saved):
+            assert (state.seen, state.loads) == (["X"], 1)
 
 
 # --- barriers ---

@@ -63,7 +63,7 @@ class Day:
         await self.cluster.client.broadcast(shards, payload, barrier=True)
 
     async def by_key(self, rows):
-        """Write rising values for a few keys, which move to the added partitions."""
+        """Write rising values for a few keys, which added partitions move anywhere."""
         async with rows.producer() as producer:
             while True:
                 await self.pause(0.5)
@@ -146,7 +146,7 @@ class Day:
         await self.cluster.split(holder, n1=[part.vcid])
 
     async def grow(self):
-        await self.cluster.client.alter_channel("rows", partitions=2 * self.rows.partitions)
+        await self.cluster.client.alter_channel("rows", partitions=self.rows.partitions + 1)
 
     async def restore(self, store):
         """Back up amid the transfers, and later go back to that backup."""

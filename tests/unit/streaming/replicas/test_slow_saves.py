@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from tests.unit.streaming.replicas.kit import Rows, database, recovered, with_snapshots, write_round
 
@@ -25,3 +27,22 @@ async def test_a_snapshot_that_is_replaced_and_trimmed_during_its_upload_is_no_e
         monkeypatch.setattr(SnapshotLog, "upload", slowly)
         await replica.snapshot()
         assert await recovered(db) == "a0 a1 b0 b1 c0 c1 d0 d1"
+
+
+@on_virtual_time
+async def test_two_savers_never_list_the_same_number(monkeypatch):
+    upload = SnapshotLog.upload
+
+    async def slowly(*args):
+        monkeypatch.setattr(SnapshotLog, "upload", upload)
+        await behind.snapshot()
+        return await upload(*args)
+
+    async with database() as db, Rows().of(db.rows, db.saved) as ahead:
+        await with_snapshots(db, "a")
+        async with Rows().of(db.rows, db.saved) as behind:
+            await write_round(db, "b", ahead, behind)
+            await asyncio.sleep(2)
+            monkeypatch.setattr(SnapshotLog, "upload", slowly)
+            await ahead.snapshot()
+        assert [one.seq for one in (await db.saved.verify()).snapshots] == [2, 1]

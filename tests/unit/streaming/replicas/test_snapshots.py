@@ -271,16 +271,6 @@ async def test_a_backup_beside_a_saver_has_a_snapshot_that_fits_its_cut(tmp_path
             assert await recovered(db) == f"{ALL} d0 d1 e0 e1"
 
 
-@on_virtual_time
-async def test_a_backup_without_a_fitting_snapshot_is_not_good(tmp_path):
-    async with database() as db:
-        await with_snapshots(db, "ab")
-        await write_round(db, "c")
-        await db.rows.trim("latest")
-        with pytest.raises(wp.Corrupt, match="replica 'state' of channel 'rows' cannot start"):
-            await back_up(db.store, tmp_path)
-
-
 @pytest.mark.parametrize("is_trimmed", [False, True])
 @on_virtual_time
 async def test_a_snapshot_that_is_ahead_of_a_restored_channel_is_not_loaded(is_trimmed, tmp_path):

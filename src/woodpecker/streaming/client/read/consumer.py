@@ -71,6 +71,7 @@ class Asked:
     whole: bool = False  # join the parts of each batch; not with ``frames`` or ``last``
     steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
     is_strict: bool = False  # with ``whole``: rather fail than hand out a part
+    needs_tombstones_from: Position | None = None  # as in ``Subscribe``
 
 
 def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
@@ -145,6 +146,7 @@ class Consumer:
             unpacks_lazily=asked.frames or asked.last > 0,
             marks_nulls=asked.frames,
             joins=True,
+            needs_tombstones_from=asked.needs_tombstones_from,
         )
 
     def on_started(self, frame: Started) -> None:

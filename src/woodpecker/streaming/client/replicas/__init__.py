@@ -3,7 +3,8 @@
 1. ``replica.py`` asks ``snapshots.py`` for the newest snapshot that the channel can continue, and
    loads it. The leaders decide that, because only they know what was trimmed or cut off.
 2. ``ordered_reader.py`` reads every partition from there, and chooses what to apply next by the
-   rules of ``streaming/core/read/replica_order.py``.
+   rules of ``streaming/core/read/replica_order.py``. Once the channel has grown, it merges
+   the partitions by their ticks, which ``streaming/coordinator/aligning.py`` has made agree.
 3. Between two lists, ``replica.py`` saves the state. ``snapshots.py`` lists it by the rules of
    ``core/channel_snapshots.py``, and only then moves the subscription and trims.
 """

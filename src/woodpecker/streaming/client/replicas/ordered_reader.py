@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import closing, suppress
 from functools import partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from woodpecker.errors import Corrupt, OutOfRange, Unavailable, WoodpeckerError
@@ -22,7 +24,7 @@ from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.read import replica_order
-from woodpecker.streaming.core.read.replica_order import Barrier
+from woodpecker.streaming.core.read.replica_order import Barrier, Front
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
@@ -33,6 +35,7 @@ NOWHERE = Position(0)
 # Batches that have arrived are joined into one list until it has reached one of these sizes.
 LIST_MESSAGES, LIST_BYTES = 1_000, 1 << 20
 RETRY_MS = 1_000.0
+HURRY_FIRST_MS, HURRY_MOST_MS = 2.0, 200.0
 BARRIER_CHECK_MS = 2_000.0
 WARN_AFTER_CHECKS = 15
 
@@ -49,7 +52,13 @@ class Step(NamedTuple):
 
 
 def open_partition(
-    lanes: Lanes, info: ChannelInfo, place: Position, stop: Stop = NO_STOP
+    lanes: Lanes,
+    info: ChannelInfo,
+    place: Position,
+    stop: Stop = NO_STOP,
+    *,
+    ticks: bool = False,
+    needs_tombstones_from: Position | None = None,
 ) -> Deliveries:
     """Begin to read whole batches. From ``NOWHERE``, the caller must call ``check_beginning``."""
     # Unlike "earliest", a start at a tick reports whether messages were removed [C261].
@@ -57,7 +66,8 @@ def open_partition(
     asked = Asked(
         vcid=info.vcid, channel=info.name, origin=origin_of(info),
         start=start, stop=stop, where=ANYTHING,
-        ticks=False, warns=False, whole=True, is_strict=True,
+        ticks=ticks, warns=False, whole=True, is_strict=True,
+        needs_tombstones_from=needs_tombstones_from,
     )  # fmt: skip
     return Deliveries(lanes.consume(info.pchannel, has_end=stop != NO_STOP), asked, None)
 
@@ -72,38 +82,63 @@ class _Partition:
     """One partition's consumer, and what was taken from it but is not applied yet.
 
     Attributes:
-        created_tick: of an added partition. It is None until the leader has told it.
-        covered, points: the end of what had arrived when these read points were asked for.
+        batch_ticks: the first tick of each batch in ``messages``.
+        keys: as in ``Front``.
+        heard_tick: no message at or below it is still to be taken from the consumer.
+        confirmed: the end of what had arrived when the coordinator was last asked [C881].
         wanted: the furthest position that anybody waits for.
     """
 
-    def __init__(
-        self, info: ChannelInfo, deliveries: Deliveries, created_tick: int | None, *, is_added: bool
-    ) -> None:
+    def __init__(self, info: ChannelInfo, deliveries: Deliveries) -> None:
         self.info = info
         self.deliveries = deliveries
-        self.created_tick = created_tick
-        self.is_added = is_added
         self.messages: list[Message] = []
+        self.batch_ticks: list[int] = []
+        self.keys: set[bytes | None] | None = None
         self.end: Position | None = None
-        self.covered = self.wanted = NOWHERE
-        self.points: Sequence[Position] = ()
+        self.heard_tick = -1
+        self.confirmed = self.wanted = NOWHERE
         self.hurried_at: Position | None = None
 
     def fill(self) -> None:
         """Take the batches that have arrived."""
         messages: list[Message] = []
-        size_bytes = 0
+        size_bytes, self.batch_ticks = 0, []
         while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES:
             if (delivery := self.deliveries.poll()) is None:
                 break
             # Other replicas may never get an ephemeral message.
-            if delivery.messages and not delivery.messages[0].is_ephemeral:
-                messages += delivery.messages
+            if (batch := delivery.messages) and not batch[0].is_ephemeral:
+                messages += batch
+                self.batch_ticks.append(batch[0].tick)
+                self.heard_tick = max(self.heard_tick, batch[-1].tick)
+            elif delivery.signal is not None:
+                self.heard_tick = max(self.heard_tick, delivery.signal.tick)
             size_bytes += delivery.cost_bytes
             self.end = delivery.place
         check_beginning(self.deliveries, self.info)
         self.messages = messages
+        keys = {one.key for one in messages}
+        self.keys = None if None in keys else keys
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the waiting messages might belong behind those of an unknown partition [C881]."""
+        return bool(self.messages) and self.messages[-1].position >= self.confirmed
+
+    @property
+    def front(self) -> Front:
+        """What the partition has next."""
+        if not self.messages:
+            return Front(self.heard_tick + 1)
+        return Front(self.messages[0].tick, self.batch_ticks[-1], self.keys)
+
+    def count_below(self, tick: int) -> int:
+        """Return how many waiting messages belong to batches that begin below a tick."""
+        if tick > self.batch_ticks[-1]:
+            return len(self.messages)
+        cut = self.batch_ticks[bisect_left(self.batch_ticks, tick)]
+        return bisect_left(self.messages, cut, key=attrgetter("tick"))
 
 
 class OrderedReader:
@@ -112,6 +147,7 @@ class OrderedReader:
     Args:
         places: where to begin. Any further partitions are read from their beginning.
         created_ticks: of the partitions that are known to exist so far.
+        tombstones: for the first partitions, the seq and index below which none is needed [C883].
         read_points: returns one for each partition, taken after the call has begun.
         skipped: the ids of the barriers to leave out.
     """
@@ -123,6 +159,7 @@ class OrderedReader:
         layout: Layout,
         places: Sequence[Position],
         created_ticks: Sequence[int],
+        tombstones: Sequence[tuple[int, int]],
         read_points: ReadPoints,
         skipped: Collection[int],
     ) -> None:
@@ -130,14 +167,16 @@ class OrderedReader:
         self._env = env
         self._lanes = lanes
         self._layout = layout
-        self._created_ticks = list(created_ticks)
+        self._tombstones = {at: Position(*one) for at, one in enumerate(tombstones)}
         self._read_points = read_points
         self._skipped = skipped
-        self._original_count = len(places) or len(created_ticks)
+        self._first_count = len(created_ticks)
+        self._merges = replica_order.has_grown(created_ticks)
         self._parts: list[_Partition] = []
         self._turns = Turns()
         self._stopped: dict[int, Barrier] = {}
-        self._held_back: dict[int, None] = {}  # added partitions that wait for older ones
+        self._awaited_tick: int | None = None  # the merge waits to hear of all partitions up to it
+        self._hurrying: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
@@ -150,14 +189,17 @@ class OrderedReader:
         while self._error is None:
             if len(self._parts) < len(self._layout.partitions):
                 self._open_added()
-            if self._held_back:
-                ready.update(dict.fromkeys(filter(self._may_pass, self._held_back)))
+            if (step := self._take_in_order()) is not None:
+                return step
             while ready:
                 number = next(iter(ready))
                 if (step := self._take(number)) is not None:
                     ready.move_to_end(number)
                     return step
                 del ready[number]
+            if (step := self._take_in_order()) is not None:
+                return step
+            self._hurry()
             await self._turns.wait()
         raise self._error
 
@@ -178,12 +220,17 @@ class OrderedReader:
             part.deliveries.ask_progress()
         return False
 
+    def created_tick(self, number: int) -> int:
+        """Return that of a partition, or 0 if its leader has not told it yet."""
+        origin = self._parts[number].deliveries.consumer.origin
+        return origin.created_tick if origin else 0
+
     async def close(self) -> None:
         """Stop reading."""
         self._layout.followers.pop(self, None)
         for part in self._parts:
             part.deliveries.close()
-        await cancel_and_wait(self._asking, self._watching)
+        await cancel_and_wait(self._asking, self._hurrying, self._watching)
 
     def _take(self, number: int) -> Step | None:
         part, place = self._parts[number], self.places[number]
@@ -198,19 +245,29 @@ class OrderedReader:
                 part.hurried_at = place
                 part.deliveries.ask_progress()
             return None
-        if part.is_added and not self._may_pass(number):
-            self._hold_back(number)
+        if part.is_unconfirmed and self._layout.is_whole:
+            if self._asking is None or self._asking.done():
+                self._asking = self._env.runtime.spawn(self._confirm(), "look for added partitions")
             return None
-        self._held_back.pop(number, None)
-        messages, at = part.messages, _first_barrier(part.messages)
-        if at is None:
-            step = Step(messages, {number: part.end})
-            part.messages, part.end = [], None
-            return step
-        if at == 0:
-            return self._stop_at_barrier(number)
-        part.messages = messages[at:]
-        return Step(messages[:at], {number: messages[at].position})
+        if self._merges and part.messages:
+            return None
+        return self._step(number, len(part.messages))
+
+    def _step(self, number: int, count: int) -> Step:
+        """Take so many of a partition's waiting messages, but not beyond a barrier."""
+        part = self._parts[number]
+        messages = part.messages
+        if part.keys is None and (at := _first_barrier(messages[:count])) is not None:
+            if at == 0:
+                return self._stop_at_barrier(number)
+            count = at
+        if count < len(messages):
+            part.messages = messages[count:]
+            return Step(messages[:count], {number: messages[count].position})
+        assert part.end is not None
+        step = Step(messages, {number: part.end})
+        part.messages, part.end = [], None
+        return step
 
     def fail(self, error: WoodpeckerError) -> None:
         """Make ``next`` raise an error."""
@@ -223,50 +280,72 @@ class OrderedReader:
         self._turns.wakeup.wake()
 
     def _open_added(self) -> None:
-        ticks, begin = self._created_ticks, len(self._parts)
+        if not self._merges and len(self._layout.partitions) > self._first_count:
+            # A merge needs tick signals, which the present consumers have not asked for.
+            self._merges = True
+            self._stopped.clear()
+            while self._parts:
+                self._parts.pop().deliveries.close()
+        begin = len(self._parts)
         self.places += [NOWHERE] * (len(self._layout.partitions) - len(self.places))
         for number, info in enumerate(self._layout.partitions[begin:], begin):
-            deliveries = open_partition(self._lanes, info, self.places[number])
+            deliveries = open_partition(
+                self._lanes,
+                info,
+                self.places[number],
+                ticks=self._merges,
+                needs_tombstones_from=self._tombstones.get(number, NOWHERE),
+            )
             deliveries.consumer.on_change = partial(self._turns.wake, number)
-            tick = ticks[number] if number < len(ticks) else None
-            # A channel's original partitions are created before its partition 0.
-            is_added = tick is None or number >= self._original_count or tick > ticks[0]
-            self._parts.append(_Partition(info, deliveries, tick, is_added=is_added))
+            self._parts.append(_Partition(info, deliveries))
 
-    def _may_pass(self, number: int) -> bool:
-        part = self._parts[number]
-        if part.created_tick is None:
-            return False
-        if not replica_order.is_settling(self.places[number], part.created_tick):
-            return True
-        return not _needs_points(part) and replica_order.may_pass(
-            number, part.points, self.places, self._stopped
-        )
-
-    def _hold_back(self, number: int) -> None:
-        self._held_back[number] = None
-        if _needs_points(self._parts[number]) and (self._asking is None or self._asking.done()):
-            self._asking = self._env.runtime.spawn(self._ask_points(), "order added partitions")
-
-    async def _ask_points(self) -> None:
-        while waiting := [one for one in self._held_back if _needs_points(self._parts[one])]:
-            arrived = {number: _arrived(self._parts[number]) for number in waiting}
+    async def _confirm(self) -> None:
+        """Ask for added partitions, until no waiting message has arrived after the last question."""
+        while any(part.is_unconfirmed for part in self._parts):
+            arrived = [(part, _arrived(part)) for part in self._parts]
             try:
-                found = await self._read_points()
+                await self._layout.current()
             except Unavailable:
                 await self._env.runtime.sleep_ms(RETRY_MS)
                 continue
             except WoodpeckerError as error:
                 self.fail(error)
                 return
-            points = [one.position for one in found]
-            for number, end in arrived.items():
-                part = self._parts[number]
-                part.covered, part.points = end, points
-                part.created_tick = found[number].created_tick
-            for older in range(max(waiting)):
-                self.has_reached(older, points[older])
-            self._turns.wakeup.wake()
+            for number, (part, end) in enumerate(arrived):
+                part.confirmed = end
+                if part.messages:
+                    self._turns.wake(number)
+
+    def _fronts(self) -> dict[int, Front]:
+        return {at: one.front for at, one in enumerate(self._parts) if at not in self._stopped}
+
+    def _take_in_order(self) -> Step | None:
+        if not self._merges or (turn := replica_order.next_in_order(self._fronts())) is None:
+            return None
+        number, below_tick = turn
+        if (part := self._parts[number]).is_unconfirmed:
+            return None
+        self._turns.wake(number)
+        return self._step(number, part.count_below(below_tick))
+
+    def _hurry(self) -> None:
+        """Ask for tick signals while the merge waits, because they come only five times a second."""
+        fronts = self._fronts().values() if self._merges else ()
+        tick = min((one.last for one in fronts if one.last is not None), default=None)
+        if tick != self._awaited_tick or (self._hurrying is not None and self._hurrying.done()):
+            self._awaited_tick = tick
+            if self._hurrying is not None:
+                self._hurrying.cancel()
+            if tick is not None:
+                self._hurrying = self._env.runtime.spawn(self._ask_ticks(tick), "ask for ticks")
+
+    async def _ask_ticks(self, tick: int) -> None:
+        pause_ms = HURRY_FIRST_MS
+        while late := [one for one in self._parts if one.heard_tick < tick and not one.messages]:
+            for part in late:
+                part.deliveries.ask_progress()
+            await self._env.runtime.sleep_ms(pause_ms)
+            pause_ms = min(2 * pause_ms, HURRY_MOST_MS)
 
     # --- barriers ---
 
@@ -371,10 +450,6 @@ class OrderedReader:
                 self._layout.first.name, self._name_of(barrier),
                 next(replica_order.lacking(barrier, self._stopped)),
             )  # fmt: skip
-
-
-def _needs_points(part: _Partition) -> bool:
-    return part.end is not None and (not part.points or part.end > part.covered)
 
 
 def _arrived(part: _Partition) -> Position:

@@ -14,7 +14,7 @@ from woodpecker.client.log import Log, snapshot_log_of
 from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_counts, why_no_writing
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.client.snapshots import SnapshotFile
-from woodpecker.core.channel_snapshots import Head, Owner, Place, covers
+from woodpecker.core.channel_snapshots import NOTHING, Head, Owner, Place, covers
 from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
@@ -32,16 +32,17 @@ from woodpecker.streaming.client.replicas.snapshots import (
     Run,
     Snapshots,
     Survey,
+    needless_tombstones,
     place_of,
     position_of,
     run_here,
-    tombstones_end,
 )
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.streaming.requests import ReadPoint
 
 SAVE_TRIES = 8
+NEWER_SNAPSHOT_POLL_MS = 1_000.0
 
 ApplyList = Callable[[list[Message]], object]
 
@@ -114,7 +115,7 @@ class ChannelReplica(BaseReplica):
         self._reader: OrderedReader | None = None  # None while the state is being replaced
         self._places: list[Position] = []
         self._created_ticks: list[int] = []
-        self._changed_at: dict[int, Position] = {}  # the end of the last applied list, by partition
+        self._changed_at: dict[int, Position] = {}  # behind the last applied message, by partition
         self._tombstones: Sequence[tuple[int, int]] = ()  # see ``Place.tombstones_end``
         self._count = self._saved_count = 0  # of the messages in the state
         self._last_seen: Head | None = None  # the newest snapshot at the last look
@@ -135,7 +136,7 @@ class ChannelReplica(BaseReplica):
         try:
             await self._start(PATIENCE_MS, None)
             if self._snapshots is not None and self._why_no_saving() is None:
-                await self._snapshots.hold()
+                await self._snapshots.hold(trims=self._options.trim)
             self._following = self._runtime.spawn(self._run(), f"replica of {self._subject}")
             await self.catch_up()
         except BaseException:
@@ -225,6 +226,8 @@ class ChannelReplica(BaseReplica):
     def _origin(self, number: int) -> PartitionId:
         known = self._created_ticks
         tick = known[number] if number < len(known) else 0
+        if not tick and self._reader is not None and number < len(self._places):
+            tick = self._reader.created_tick(number)
         return replace(origin_of(self._layout.partitions[number]), created_tick=tick)
 
     def _positions_of(self, head: Head) -> list[Position]:
@@ -304,6 +307,8 @@ class ChannelReplica(BaseReplica):
             while True:
                 gap = await self._follow()
                 await self._stop_reading()
+                if self._snapshots is not None:
+                    _log.warning("%r loads a snapshot again: %s", self, without_advice(gap))
                 before, loaded = loaded, await self._start(None, gap)
                 if loaded == before:
                     raise gap
@@ -320,12 +325,15 @@ class ChannelReplica(BaseReplica):
             except OutOfRange as gap:
                 return gap
             if count := len(step.messages):
+                # A list of one partition may be followed by a stretch without messages.
+                last = step.messages[-1].position.after()
+                ends = step.moves if len(step.moves) > 1 else dict.fromkeys(step.moves, last)
                 async with self._state_lock:
                     self._is_torn = True
                     await self._apply(step.messages)
                     self._is_torn = False
                 self._count += count
-                self._changed_at.update(step.moves)
+                self._changed_at.update(ends)
                 if every is not None and self._count - self._saved_count >= every:
                     self._start_saving(partial(self._save_if_due, every))
             reader.finish(step)
@@ -375,9 +383,45 @@ class ChannelReplica(BaseReplica):
         while True:
             try:
                 points = await self._read_points()
-                return await self._find_start(points, file, gap), points
+                head = await self._find_start(points, file, gap)
+                if head is None or gap is None or not await self._would_go_back(head):
+                    return head, points
+                await self._wait_for_newer(head, gap)
             except Unavailable as error:
                 await retries.back_off(error)
+
+    def _applied(self) -> list[Place]:
+        """Return where the last applied message of each partition ends."""
+        changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._places))]
+        return [Place(one.seq, one.index) for one in changed]
+
+    async def _would_go_back(self, head: Head) -> bool:
+        """Whether a snapshot lacks applied messages, all of which are still valid [C884]."""
+        if covers(head.places, self._applied()):
+            return False
+        changed = [one for one in self._changed_at.items() if one[1] != NOWHERE]
+        try:
+            await in_pool(
+                lambda one: self._leaders.check_position(*one), changed, REFRESHES_AT_ONCE
+            )
+        except OutOfRange:
+            return False
+        return True
+
+    async def _wait_for_newer(self, head: Head, gap: OutOfRange) -> None:
+        """Wait until a snapshot is listed that has all of the state. Raises: OutOfRange."""
+        assert self._snapshots is not None
+        until_ms = self._runtime.monotonic_ms() + PATIENCE_MS
+        while self._runtime.monotonic_ms() < until_ms:
+            await self._runtime.sleep_ms(NEWER_SNAPSHOT_POLL_MS)
+            newest = await self._snapshots.newest_unchecked()
+            if newest is not None and newest != head and covers(newest.places, self._applied()):
+                return
+        raise OutOfRange(
+            f"{self!r} cannot go on ({without_advice(gap)}), and the newest snapshot would take it "
+            "back in another partition: open a new replica with an empty state",
+            earliest=gap.earliest,
+        ) from gap
 
     async def _find_start(
         self, points: Sequence[ReadPoint], file: SnapshotFile, gap: OutOfRange | None
@@ -406,18 +450,20 @@ class ChannelReplica(BaseReplica):
         if found.newest is None and gap is not None:
             raise self._snapshots.lost(found, gap) from gap
         self._snapshots.warn_of(found)
-        if gap is not None and self._following is not None:
-            _log.warning("%r loads a snapshot again: %s", self, without_advice(gap))
         return found.newest
 
     def _begin_at(self, head: Head | None, points: Sequence[ReadPoint]) -> None:
         places = self._positions_of(head) if head else []
         ticks, skipped = self._created_ticks, {*self._options.skip_barriers}
+        saved = dict(enumerate(head.places if head else ()))
+        self._tombstones = [
+            needless_tombstones(saved.get(at, NOTHING), one) for at, one in enumerate(points)
+        ]
         self._reader = OrderedReader(
-            self._env, self._lanes, self._layout, places, ticks, self._read_points, skipped
-        )
+            self._env, self._lanes, self._layout, places, ticks, self._tombstones,
+            self._read_points, skipped,
+        )  # fmt: skip
         self._places, self._changed_at = self._reader.places, dict(enumerate(places))
-        self._tombstones = [tombstones_end(one) for one in points]
         self._count = self._saved_count = head.messages if head else 0
         self._last_seen = head
 
@@ -449,8 +495,7 @@ class ChannelReplica(BaseReplica):
     async def _save_now(self) -> Head:
         """Return a listed snapshot that has all that the state had when the call began."""
         assert self._snapshots is not None
-        changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._places))]
-        needed, found = [Place(one.seq, one.index) for one in changed], None
+        needed, found = self._applied(), None
         for _ in range(SAVE_TRIES):
             found = await self._snapshots.survey(earlier=found)
             if (newest := found.newest) is not None:

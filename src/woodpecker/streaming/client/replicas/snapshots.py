@@ -17,7 +17,6 @@ from woodpecker.core.channel_snapshots import NOTHING, Head, Owner, Place
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, Fenced, InvalidRequest, OutOfRange, Unavailable
-from woodpecker.iceberg.core.progress import misses_tombstone
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.failures import without_advice
@@ -77,10 +76,15 @@ def place_of(at: Position, origin: PartitionId, tombstones: tuple[int, int]) -> 
     return Place(*fields, origin.vcid, origin.created_tick, tombstones)
 
 
-def tombstones_end(point: ReadPoint) -> tuple[int, int]:
-    """Return where the tombstones end that compaction has removed."""
-    end = point.tombstones_end or NOWHERE
-    return end.seq, end.index
+def needless_tombstones(place: Place, point: ReadPoint) -> tuple[int, int]:
+    """Return below where a state that begins at a place, after a read point, needs none [C883]."""
+    if place != NOTHING:
+        return place.tombstones_end
+    return max(_pair(point.tombstones_end), _pair(point.clean_end))
+
+
+def _pair(position: Position | None) -> tuple[int, int]:
+    return (0, 0) if position is None else (position.seq, position.index)
 
 
 class ChannelCheck:
@@ -118,10 +122,8 @@ class ChannelCheck:
                 if place.vcid in (0, info.vcid):
                     raise
                 raise OutOfRange(f"it was made of another copy of {info.name!r}") from error
-            removed = tombstones_end(point)
-            if place != NOTHING and misses_tombstone(
-                (place.seq, place.index), removed, place.tombstones_end
-            ):
+            removed_end = _pair(point.tombstones_end)
+            if place != NOTHING and channel_snapshots.lacks_tombstone(place, removed_end):
                 raise OutOfRange(
                     f"compaction has removed tombstones of {info.name!r} that it lacks"
                 )
@@ -163,9 +165,7 @@ class Snapshots:
         self._layout = channel.layout
         self._log = log
         self._run = run
-        suffix = "" if self._layout.is_whole else f":{self._layout.first_number}"
-        name = channel_snapshots.short_name(f"{owner.replica}@{log.name}{suffix}")
-        self._subscription = f"replica.{name}"
+        self._subscription = owner.subscription_in(log.name)
 
     def _call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
         return self._run(work)
@@ -255,12 +255,25 @@ class Snapshots:
 
     # --- saving ---
 
-    async def hold(self) -> None:
-        """Create the subscription and the list if they are missing."""
+    async def hold(self, *, trims: bool) -> None:
+        """Create the subscription and the list if they are missing.
+
+        Raises: InvalidRequest: the replica ``trims``, and the channel's leader would refuse that.
+        """
+        if trims:
+            await self._check_trim()
         await self._call(self._log.register(self.owner))
         if self._layout.is_first_alone:
             await self._layout.confine(self._subscription)
         await create_everywhere(self._layout, self._admin, self._subscription)
+
+    async def _check_trim(self) -> None:
+        # Nothing lies below seq 0, so the leader only checks the request.
+        try:
+            await self._admin(self._layout.first).trim(0)
+        except InvalidRequest as error:
+            error.add_note(f"{self.owner} cannot be opened with trim=True")
+            raise
 
     async def store(
         self, found: Survey, file: SnapshotFile, places: tuple[Place, ...], count: int, keep: int

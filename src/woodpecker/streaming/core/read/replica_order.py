@@ -4,21 +4,23 @@
   that the replica reads have stopped at it, and their positions pass it in the same step.
 - [C854] A copy of a barrier is missing if partitions wait for each other, or if a partition has
   passed a read point that was taken after the broadcast had finished.
-- [C855] What an added partition got in its first half minute waits until the older partitions have
-  reached read points that were taken after it had arrived. An older partition is not waited for if
-  it has stopped at a barrier that needs the added one or a later one.
+- [C855] Adding partitions moves keys, and writers learn of it one after another, or never. So in a
+  channel that has grown, batches go in the order of their ticks, and then of their partitions'
+  numbers. A stopped partition does not count. This order depends only on what is stored, so it is
+  the same in every replica. Only messages with different keys may overtake each other.
 - [C856] A partition that waits is not read, so its credit bounds what piles up for it.
+- [C881] A message is applied only after the coordinator was asked for added partitions, by a request
+  that was sent after it had been written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from typing import NamedTuple
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Position
-
-# Producers learn of added partitions one after another, and use the old number until then.
-SETTLING_US = 30_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,16 +85,46 @@ def passed_without(
     ]
 
 
-def is_settling(place: Position, created_tick: int) -> bool:
-    """Whether what follows ``place`` in an added partition must wait for the older ones [C855]."""
-    return place.tick < created_tick + SETTLING_US
+def has_grown(created_ticks: Sequence[int]) -> bool:
+    """Whether partitions were added. Partition 0 is created after the original ones [C882]."""
+    return max(created_ticks) > created_ticks[0]
 
 
-def may_pass(
-    number: int, points: Sequence[Position], places: Sequence[Position], stopped: Stopped
-) -> bool:
-    """Whether an added partition may go on with what had arrived before ``points`` were taken."""
-    return all(
-        places[older] >= points[older] or max(awaited(older, stopped), default=-1) >= number
-        for older in range(number)
-    )
+class Front(NamedTuple):
+    """What a partition that has not stopped has next.
+
+    Attributes:
+        first: the tick of its next message, or the lowest possible one if none has arrived.
+        last: the tick of the last batch that has arrived, or None if none is waiting.
+        keys: those of the waiting messages, or None if one has no key, as a barrier has none.
+    """
+
+    first: int
+    last: int | None = None
+    keys: AbstractSet[bytes | None] | None = None
+
+
+def commute(one: Front, other: Front) -> bool:
+    """Whether the waiting messages of two partitions may be applied in any order."""
+    return one.keys is not None and other.keys is not None and one.keys.isdisjoint(other.keys)
+
+
+def next_in_order(
+    fronts: Mapping[int, Front], commute: Callable[[Front, Front], bool] = commute
+) -> tuple[int, int] | None:
+    """Return which partition goes on, and the tick below which its batches may begin [C855].
+
+    It returns None until enough has been heard of the partitions without waiting messages.
+    """
+    ends = [(one.last, number) for number, one in fronts.items() if one.last is not None]
+    if not ends:
+        return None
+    last, number = end = min(ends)
+    earlier = [one for at, one in fronts.items() if at != number and (one.first, at) < end]
+    if any(one.last is None for one in earlier):
+        return None
+    # Keys rarely meet in two partitions, and a strict merge would leave only tiny lists.
+    if all(commute(fronts[number], one) for one in earlier):
+        return number, last + 1
+    (_, number), (tick, other), *_ = sorted((one.first, at) for at, one in fronts.items())
+    return number, tick + (number < other)

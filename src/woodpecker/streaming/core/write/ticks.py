@@ -19,6 +19,8 @@ and grants of anonymous producers are never stored, so they need rules:
   A limit reaches one step beyond the clock without that lead. So the next crash leaves a lead of at
   most one step again, and the ticks of different logs stay comparable.
 - [C846] The tick clock runs a fifth slower until the lead is gone.
+- [C882] When partitions are added, keys move between logs. So the coordinator first gives these logs
+  the highest of their leads, up to one step. Leads shrink at the same rate, so they then stay equal.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ from dataclasses import replace
 from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
+
+ALIGN_TICKS = "align-ticks"  # the kind of ``AppendControl`` that asks for ``TickClock.aligned``
 
 SLEW_DIVISOR = 100  # at most 1 % faster or slower than real time
 LEAD_DIVISOR = 5  # a lead shrinks by a fifth of the time that passes, so 5 s take 25 s
@@ -90,6 +94,13 @@ class TickClock:
             monotonic_us=max(monotonic_us, self.monotonic_us),
             lead_us=lead_us,
         )
+
+    def aligned(self, tick: int, monotonic_us: int, *, wall_us: int, step_us: int) -> TickClock:
+        """Return the clock, moved forward to ``tick`` as far as a crash could move it [C882]."""
+        at_us = min(tick, wall_us + step_us)
+        if at_us <= self.read(monotonic_us):
+            return self
+        return TickClock(at_us=at_us, monotonic_us=monotonic_us, lead_us=max(0, at_us - wall_us))
 
     def _lead_at(self, monotonic_us: int) -> int:
         return max(0, self.lead_us - max(0, monotonic_us - self.monotonic_us) // LEAD_DIVISOR)

@@ -25,6 +25,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from woodpecker.core.channel_snapshots import Place, lacks_tombstone
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.scheduler import Kind
@@ -99,11 +100,9 @@ class ServedConsumer:
         self.is_ended = False
         self._serving = serving
         self._outbox = outbox
-        self._where = wish.where
+        self._wish = wish
         # Credit counts compressed bytes, so a short read that unpacks on arrival would get too much.
         self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
-        self._marks_nulls = wish.marks_nulls
-        self._joins = wish.joins
         self._sends_whole = takes_large_frames and not wish.joins
         # True while the client waits for the rest of a batch [C800].
         self._owes_more = False
@@ -445,10 +444,10 @@ class ServedConsumer:
         self._hold(
             outgoing_of(
                 delivery,
-                self._where,
+                self._wish.where,
                 self._stop,
                 unpacks=self._unpacks,
-                marks_nulls=self._marks_nulls,
+                marks_nulls=self._wish.marks_nulls,
             )
         )
         if not self._send_held():
@@ -469,7 +468,7 @@ class ServedConsumer:
     def _take_ephemeral(self, ephemeral: Ephemeral) -> None:
         messages = ephemeral.messages
         count = len(messages)
-        if ephemeral.size_bytes > self._credit or not ephemeral.common.passes(self._where):
+        if ephemeral.size_bytes > self._credit or not ephemeral.common.passes(self._wish.where):
             return
         outgoing = OutgoingBatch(
             seqs=[ephemeral.seq] * count,
@@ -554,8 +553,8 @@ class ServedConsumer:
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
         self._serving.counts.delivered(self.vcid, outgoing.count, outgoing.cost_bytes)
-        self._owes_more = outgoing.more and self._joins
-        self._outbox.put(outgoing.frame(self.number, joins=self._joins), outgoing.cost_bytes)
+        self._owes_more = outgoing.more and self._wish.joins
+        self._outbox.put(outgoing.frame(self.number, joins=self._wish.joins), outgoing.cost_bytes)
 
     # --- reading the log ---
 
@@ -642,7 +641,10 @@ class ServedConsumer:
 
     async def _send_block(self) -> None:
         """Send the next block of the archive, as credit comes in."""
-        for entry in await self._reader.from_slices(self._has_memory, _last_before(self._stop)):
+        position = self._reader.assembly.next
+        entries = await self._reader.from_slices(self._has_memory, _last_before(self._stop))
+        self._check_tombstones(position)
+        for entry in entries:
             while not self._has_credit and not self.is_ended:
                 await self._wait()
             if self.is_ended:
@@ -657,16 +659,29 @@ class ServedConsumer:
                 outgoing_of_entry(
                     entry,
                     start,
-                    self._where,
+                    self._wish.where,
                     self._stop,
                     unpacks=self._unpacks,
-                    marks_nulls=self._marks_nulls,
+                    marks_nulls=self._wish.marks_nulls,
                 )
             )
             self._after_taking()
             await self._sent_all()
         # With a filter and blocks that were read ahead, nothing else may have let others run.
         await self._serving.runtime.sleep_ms(0)
+
+    def _check_tombstones(self, position: Position) -> None:
+        """Raise Refused if a read of the archive from a position has missed a needed one [C883]."""
+        if (needed := self._wish.needs_tombstones_from) is None:
+            return
+        removed_end = self._serving.sequencer.fold.archives.of(self.vcid).tombstones_end
+        place = Place(position.seq, position.index, tombstones_end=(needed.seq, needed.index))
+        if lacks_tombstone(place, removed_end):
+            text = (
+                f"compaction has removed tombstones between seq {position.seq} and "
+                f"{removed_end[0]} that were not read yet; raise the channel's delete_retention_ms"
+            )
+            raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
 
     async def _take_read(self, batch: LogBatch) -> bool:
         """Send a batch from the log once there is credit and its transaction has ended.

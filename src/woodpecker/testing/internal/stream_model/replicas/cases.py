@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -10,8 +10,7 @@ from woodpecker.core import channel_snapshots
 from woodpecker.core.channel_snapshots import Head, Place
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.streaming.core.read import replica_order
-from woodpecker.streaming.core.read.replica_order import Stopped
-from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.read.replica_order import Front
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.stream_model.replicas.ordering import OrderingModel, Write, copies
 from woodpecker.testing.internal.stream_model.replicas.saving import (
@@ -31,15 +30,21 @@ BACKUP: dict[str, Any] = {"seqs": ((1, 1), (2, 2)), "backup_steps": (HOLD, COPY,
 RISING = ((1, 1), (1, 2), (2, 2))
 RESTORED: dict[str, Any] = {"seqs": ((1, 2), (3, 2)), "is_restored": True}
 
-# A producer that learns late of the added partition writes the second key's old value.
-GROWING = (
-    Write(0), *copies(1, 0, 1), Write(1), Write(2, follows=(1, 1)), Write(0),
-    Write(2, follows=(0, 2)), *copies(2, 0, 1, 2), Write(2), Write(1),
+A, B = b"a", b"b"
+# Two keys swap their partitions, and an outdated writer then sends one to its former partition.
+MOVING = (
+    Write(0, key=A), Write(1, key=B), Write(1, key=A), Write(0, key=B), Write(2, key=B),
+    Write(0, key=A),
 )  # fmt: skip
+GROWING = (Write(0), *copies(1, 0, 1), Write(1, key=A), Write(2, key=A), *copies(2, 0, 1, 2))
+# The key is written between the copies of a barrier, once behind it and once beside it.
+_FIRST, _SECOND = copies(1, 0, 1)
+STRADDLING = (_FIRST, Write(0, key=A), Write(2, key=A), _SECOND, Write(1, key=B), Write(2, key=B))
 # Partition 0 waits for the added one only through partition 1.
-CHAINED = (Write(2), *copies(1, 1, 2), *copies(2, 0, 1), Write(0), Write(2))
+CHAINED = (Write(2, key=A), *copies(1, 1, 2), *copies(2, 0, 1), Write(0, key=A))
 SKIPPED = (Write(0), *copies(1, 0, 1, without=1), Write(1), Write(0))
 CROSSED = (*copies(1, 0, 1, without=1), *copies(2, 0, 1), Write(1))
+_GROWS_AT = {MOVING: 2, GROWING: 4, STRADDLING: 1, CHAINED: 0}
 
 
 def _by_sum(
@@ -69,15 +74,22 @@ def _oldest(kept: Kept, _: int) -> Snapshot | None:
     return kept[-1] if kept else None
 
 
-def _at_points(number: int, points: list[Position], places: list[Position], _: Stopped) -> bool:
-    return replica_order.may_pass(number, points, places, {})
+def _same_number(kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[Place]) -> Kept | None:
+    is_late = bool(kept) and new.snapshot.seq < kept[0].seq
+    return None if is_late else _any_number(kept, new, keep, (), newest)
 
 
-def _at_own_barriers(
-    number: int, points: list[Position], places: list[Position], stopped: Stopped
-) -> bool:
-    direct = {at: one for at, one in stopped.items() if number in one.partitions}
-    return replica_order.may_pass(number, points, places, direct)
+def _among_arrived(fronts: dict[int, Front]) -> tuple[int, int] | None:
+    arrived = {at: one for at, one in fronts.items() if one.last is not None}
+    return replica_order.next_in_order(arrived)
+
+
+def _by_keys_alone(one: Front, other: Front) -> bool:
+    return one.keys is None or other.keys is None or replica_order.commute(one, other)
+
+
+def _commuting(commute: Callable[[Front, Front], bool]) -> dict[str, Any]:
+    return {"next_in_order": partial(replica_order.next_in_order, commute=commute)}
 
 
 def _saving(name: str, **changes: Any) -> World:
@@ -85,7 +97,7 @@ def _saving(name: str, **changes: Any) -> World:
 
 
 def _ordering(name: str, writes: tuple[Write, ...], **changes: Any) -> World:
-    make = partial(OrderingModel, writes=writes, **changes)
+    make = partial(OrderingModel, writes=writes, grows_at=_GROWS_AT.get(writes), **changes)
     return World(name=name, make=make, goal=OrderingModel.is_done)
 
 
@@ -107,6 +119,8 @@ _WORLDS = (
     _restored("a listed snapshot is ahead of a restored channel", keep=2),
     _restored("a restored channel is behind in every partition", seqs=((1, 1),)),
     _ordering("a channel grows between barriers", GROWING),
+    _ordering("keys move between all partitions", MOVING),
+    _ordering("a moved key is written during a barrier", STRADDLING),
     _ordering("barriers go to some of the partitions", CHAINED),
     _ordering("the copy of a barrier is skipped", SKIPPED, lacks_copy=True),
     _ordering("a missing copy makes barriers wait for each other", CROSSED, lacks_copy=True),
@@ -115,6 +129,7 @@ _MUTANTS = (
     _saving("snapshots are ordered by the sum of their seqs", listed=_by_sum),
     _saving("snapshots are ordered by their numbers alone", listed=_by_number),
     _saving("a snapshot with an outdated number is listed", listed=_any_number, seqs=RISING),
+    _saving("two savers list the same number", listed=_same_number, seqs=RISING, keep=2),
     _saving("every unlisted head is garbage", is_garbage=_is_unlisted),
     _saving("a head is listed before it is stored", steps=(BEGIN, LIST, UPLOAD)),
     _saving("the channel is trimmed to the newest snapshot", released_to=_newest, keep=2),
@@ -130,10 +145,13 @@ _MUTANTS = (
     _restored("a snapshot that is ahead blocks all others", notices_restore=False, seqs=((1, 1),)),
     _ordering("a barrier is applied at its first copy", GROWING, is_complete=lambda *_: True),
     _ordering("only one partition passes a barrier", GROWING, passes_all_copies=False),
-    _ordering("an added partition does not wait", GROWING, may_pass=lambda *_: True),
-    _ordering("an added partition waits only once", GROWING, asks_again=False),
-    _ordering("an added partition waits behind its own barrier", GROWING, may_pass=_at_points),
-    _ordering("an added partition waits behind a chain", CHAINED, may_pass=_at_own_barriers),
+    _ordering("a merge does not wait for tick signals", MOVING, next_in_order=_among_arrived),
+    _ordering("lists with a common key commute", MOVING, **_commuting(lambda *_: True)),
+    _ordering("a barrier commutes with any list", STRADDLING, **_commuting(_by_keys_alone)),
+    _ordering(
+        "a message is applied without a look for added partitions", MOVING, confirms_messages=False
+    ),
+    _ordering("a barrier is applied without that look", STRADDLING, confirms_barriers=False),
     _ordering("a pending barrier counts as incomplete", GROWING, waits_for_finish=False),
     _ordering("a skipped copy is awaited", SKIPPED, lacks_copy=True, passed_without=lambda *_: []),
     _ordering("barriers wait for each other", CROSSED, lacks_copy=True, deadlocked=lambda _: []),

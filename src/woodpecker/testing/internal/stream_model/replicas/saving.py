@@ -79,6 +79,8 @@ class SavingModel(Model[State]):
     def fault(self, state: State) -> str | None:
         if any(_name(one) not in state.objects for one in state.kept):
             return "a listed snapshot lacks an object"
+        if len({one.seq for one in state.kept}) < len(state.kept):
+            return "two listed snapshots have the same number"
         if state.kept[1:] and CUT_OFF in state.kept:
             return "a snapshot from before the restore is kept as a stand-in"
         if state.has_evicted:

@@ -1,0 +1,161 @@
+"""All replicas apply the writes of a key in one order, however it has moved [C855, C881-C883]."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from dataclasses import replace
+
+import pytest
+from tests.unit.backup.kit import Address
+from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
+from tests.unit.streaming.split_kit import run_cluster
+
+import woodpecker as wp
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+
+KEYS = [b"%d" % number for number in range(24)]
+
+
+def moving(counts, partitions):
+    """Return a key that has these partitions while the channel has these numbers of them."""
+    keys = (b"%d" % number for number in itertools.count())
+    return next(key for key in keys if tuple(partition_of(key, n) for n in counts) == partitions)
+
+
+async def put(channel, key, *texts):
+    async with channel.producer() as producer:
+        return [await producer.send(text.encode(), key=key) for text in texts][-1]
+
+
+def give_lead(leader):
+    """Put a log's ticks four seconds ahead, as a quick takeover after a crash does."""
+    clock = leader.sequencer._clock
+    ticking = replace(clock.ticking, at_us=clock.ticking.at_us + 4_000_000, lead_us=4_000_000)
+    leader.sequencer._clock = replace(clock, ticking=ticking)
+
+
+def by_key(texts):
+    found = {}
+    for text in texts:
+        key, value = text.split("=")
+        found.setdefault(key, []).append(int(value))
+    return found
+
+
+@pytest.mark.parametrize("counts", [(4, 6), (1, 2), (2, 3, 5, 6)], ids=str)
+@on_virtual_time
+async def test_keys_stay_in_order_for_any_number_of_partitions(counts):
+    async with database(counts[0]) as db, db.rows.producer() as producer:
+        live, paused, late = Rows(), Pausing(), Rows()
+        async with live.of(db.rows, db.saved) as first, db.rows.replica(paused.apply) as second:
+            paused.running.clear()
+            for value, count in enumerate(counts):
+                await db.client.alter_channel("rows", partitions=count)
+                await asyncio.sleep(0.1)
+                for key in KEYS:
+                    await producer.send(b"%s=%d" % (key, value), key=key)
+                    if (key, value) == (KEYS[9], 1):
+                        await first.snapshot()
+            paused.running.set()
+            await first.catch_up()
+            await second.catch_up()
+        async with db.rows.replica(late.apply), (resumed := Rows()).of(db.rows, db.saved):
+            for state in (live, paused, late, resumed):
+                assert by_key(state.seen) == {key.decode(): [*range(len(counts))] for key in KEYS}
+
+
+@pytest.mark.parametrize("delay_s", [0, 60])
+@pytest.mark.parametrize("homes", [(1, 3), (3, 1), (0, 4)], ids=str)
+@on_virtual_time
+async def test_a_writer_with_an_outdated_count_cannot_make_replicas_differ(homes, delay_s):
+    key, values = moving((4, 6), homes), [str(number) for number in range(6)]
+    async with database(4) as db, db.rows.partition(homes[0]).producer() as outdated:
+        await db.client.alter_channel("rows", partitions=6)
+        await asyncio.sleep(delay_s)
+        async with db.rows.replica((live := Rows()).apply) as replica, db.rows.producer() as right:
+            for value, producer in zip(values, itertools.cycle([right, outdated])):
+                await replica.wait_for(await producer.send(value.encode(), key=key))
+        async with db.rows.replica((late := Rows()).apply):
+            assert late.seen == live.seen == values
+
+
+@on_virtual_time
+async def test_a_replica_that_misses_the_announcement_keeps_the_order(monkeypatch):
+    key = moving((2, 3), (0, 2))
+    async with (
+        wp.connect("memory://", runtime=VirtualRuntime()) as store,
+        served(store, address := Address(store)) as db,
+        address.connect() as other,
+    ):
+        deaf = await other.open_channel("rows")
+        monkeypatch.setattr(other.environment.routing, "on_growth", lambda _: None)
+        async with deaf.replica((state := Rows()).apply) as replica:
+            await db.client.alter_channel("rows", partitions=3)
+            await put(db.rows, key, "first")
+            await replica.wait_for(await put(db.rows.partition(0), key, "second"))
+            assert state.seen == ["first", "second"]
+
+
+@on_virtual_time
+async def test_a_merge_keeps_batches_whole_and_lists_long():
+    async with database(1) as db:
+        await db.client.alter_channel("rows", partitions=2)
+        async with (
+            db.rows.partition(0).producer() as left,
+            db.rows.partition(1).producer() as right,
+        ):
+            for _ in range(20):
+                await left.send(b"left", key=b"0")
+                await right.send(b"right", key=b"1")
+            async with db.rows.replica((apart := Rows()).apply):
+                assert len(apart.seen) == 40 and len(apart.lists) <= 6
+            for producer in (left, right, left):
+                async with producer.transaction() as both:
+                    await both.send(b"debit", key=b"7")
+                    await both.send(b"credit", key=b"8")
+        async with db.rows.replica((state := Rows()).apply):
+            assert all(one.count("debit") == one.count("credit") for one in state.lists)
+            assert state.seen.count("debit") == 3
+
+
+@on_virtual_time
+async def test_a_merge_asks_for_no_read_points(monkeypatch):
+    async with database() as db, db.rows.replica(Rows().apply) as replica:
+        await db.client.alter_channel("rows", partitions=3)
+        monkeypatch.setattr(Layout, "read_point", None)
+        await replica.wait_for(await put(db.rows, b"7", "a"))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("ahead", [0, 1])
+def test_the_order_holds_while_the_ticks_of_one_log_are_ahead_after_a_crash(ahead):
+    async def scenario(cluster):
+        rows = await cluster.client.create_channel("rows", partitions=2, own_log=True)
+        give_lead(cluster.leaders[rows.partition(ahead).pchannel])
+        keys = [moving((2, 3), (ahead, home)) for home in (1 - ahead, 2)]
+        for value in (0, 1):
+            await cluster.client.alter_channel("rows", partitions=2 + value)
+            for key in keys:
+                await put(rows, key, f"{key.decode()}={value}")
+        async with rows.replica((state := Rows()).apply):
+            assert [*by_key(state.seen).values()] == [[0, 1], [0, 1]]
+
+    run_cluster(scenario)
+
+
+@pytest.mark.deep
+def test_an_added_partition_is_younger_than_a_partition_0_whose_ticks_are_ahead():
+    async def scenario(cluster):
+        give_lead(cluster.leaders["p0"])
+        await cluster.client.create_channel("rows")
+        await cluster.grow()
+        rows = await cluster.client.alter_channel("rows", partitions=4)
+        assert len({rows.partition(number).pchannel for number in range(4)}) > 1
+        async with rows.replica(Rows().apply) as replica:
+            first, *added = [one.origin.created_tick for one in replica.positions]
+        assert first < min(added)
+
+    run_cluster(scenario)
