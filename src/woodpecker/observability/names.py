@@ -416,6 +416,12 @@ class Gauge(Name):
         ("state",),
         "unfinished broadcasts: waiting, pending, parked (a person must decide); of the leader",
     )
+    STREAM_BROADCASTS_EXPIRING = (
+        "stream_broadcasts_expiring",
+        "broadcasts",
+        (),
+        "finished broadcasts whose records wait to expire; of the leader",
+    )
     STREAM_FOLLOWERS = "stream_followers", "streams", (), "clients that follow the leader's map"
 
 

@@ -7,13 +7,16 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.unit.streaming.coordinator.test_broadcasting import running
 
 import woodpecker as wp
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
+from woodpecker.observability.names import Gauge
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.coordinator.broadcast_expiry import SWEEP_MS, BroadcastExpirer
+from woodpecker.streaming.requests.broadcasts import SendBroadcast
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.internal.members import SimulatedMember
@@ -94,3 +97,26 @@ async def test_the_next_coordinator_removes_them(connect, monkeypatch, is_noted)
         async with serving(store):
             await asyncio.sleep(SWEEP_S)
         assert set(await stored(store)) <= {"bkey"}
+
+
+@on_virtual_time
+async def test_a_gauge_counts_those_that_wait_also_after_a_change_of_coordinator():
+    world = await running()
+
+    async def shown_after(seconds, *sent):
+        for key, remember_s in sent:
+            request = SendBroadcast(key=key, targets=["a"], payload=b"", remember_s=remember_s)
+            await world.ask(request)
+            await world.sleep(0.1)
+        await world.sleep(seconds)
+        return world.gauges.shown[Gauge.STREAM_BROADCASTS_EXPIRING, ""]
+
+    assert await shown_after(10, ("kept", 0), *[(f"k{at}", 200) for at in range(70)]) == 70
+    await world.kill_coordinator("c1")
+    second = await world.coordinator("c2")
+    await world.until(lambda: second.is_leader)
+    await world.sleep(2)
+    assert await shown_after(70, ("late", 400)) == 71
+    assert await shown_after(200) == 1
+    assert await shown_after(200) == 0
+    await world.stop()

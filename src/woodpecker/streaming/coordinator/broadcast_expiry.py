@@ -25,14 +25,24 @@ from woodpecker.streaming.metadata.store import Seen, Stored
 
 SWEEP_MS = 60_000.0
 AT_ONCE = 64
+# A bucket charges a request for each expiry record, so a new coordinator counts only so many.
+MOST_COUNTED = 10_000
 
 _log = logging.getLogger("woodpecker.streaming")
 
 
 class BroadcastExpirer:
-    """Notes when broadcasts expire, and removes their records then. Use it on one event loop."""
+    """Notes when broadcasts expire, and removes their records then. Use it on one event loop.
+
+    Attributes:
+        waiting: how many broadcasts wait to expire. It is too low until the first sweep, and if
+            earlier coordinators have left more than ``MOST_COUNTED`` expiry records.
+    """
 
     def __init__(self, context: CoordinatorContext) -> None:
+        self.waiting = 0
+        # The expiry records that were written here. It is None once the others are counted.
+        self._own: set[Key[BroadcastExpiry]] | None = set()
         self._records = context.records
         self._runtime = context.runtime
         self._noted: dict[int, list[int]] = {}  # ids by how long they are remembered
@@ -49,14 +59,35 @@ class BroadcastExpirer:
         """Remove what has expired, until cancelled. While nothing is due, it makes no request."""
         if may_have_some:
             self._next_s = 0
+        else:
+            self._own = None
         while True:
             await self._runtime.sleep_ms(SWEEP_MS)
             try:
+                if self._own is not None:
+                    await self._count_inherited(self._own)
                 while self._next_s <= self._now_s():
                     await self._sweep()
             except WoodpeckerError as error:
                 _log.warning("the records of expired broadcasts cannot be removed yet: %s", error)
                 self._next_s = 0
+
+    async def _count_inherited(self, own: set[Key[BroadcastExpiry]]) -> None:
+        """Add what earlier coordinators have noted. It tries once, so it never holds up a sweep."""
+        after = ""
+        try:
+            for _ in range(MOST_COUNTED // AT_ONCE):
+                page = await self._records.page(
+                    BROADCAST_EXPIRIES, start_after=after, limit=AT_ONCE
+                )
+                for stored in page:
+                    key = keys.broadcast_expiry(stored.record)
+                    self.waiting += 0 if key in own else len(stored.record.ids)
+                    after = key.path.removeprefix(BROADCAST_EXPIRIES.prefix)
+                if len(page) < AT_ONCE:
+                    break
+        finally:
+            self._own = None
 
     def _now_s(self) -> float:
         return self._runtime.now_us() / 1e6
@@ -68,9 +99,11 @@ class BroadcastExpirer:
             due_s = math.ceil(self._now_s()) + remember_s
             new = BroadcastExpiry(due_s=due_s, ids=tuple(sorted(noted[remember_s])))
             absent: Seen[BroadcastExpiry] = Seen(record=None, version=None)
-            await self._records.change(
-                keys.broadcast_expiry(new), partial(broadcasts.with_expiry, new), seen=absent
-            )
+            key = keys.broadcast_expiry(new)
+            if self._own is not None:
+                self._own.add(key)
+            await self._records.change(key, partial(broadcasts.with_expiry, new), seen=absent)
+            self.waiting += len(new.ids)
             self._next_s = min(self._next_s, due_s)
 
         await in_pool(write, list(noted), AT_ONCE)
@@ -100,7 +133,10 @@ class BroadcastExpirer:
 
     async def _remove_expiry(self, stored: Stored[BroadcastExpiry]) -> bool:
         key = keys.broadcast_expiry(stored.record)
-        return await self._delete(key, stored.version, is_final=True)
+        is_removed = await self._delete(key, stored.version, is_final=True)
+        if is_removed:
+            self.waiting = max(0, self.waiting - len(stored.record.ids))
+        return is_removed
 
     async def _delete(self, key: Key[Any], version: str | None, *, is_final: bool) -> bool:
         """Remove a record, and return False if the store cannot.

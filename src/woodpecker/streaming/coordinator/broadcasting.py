@@ -117,6 +117,11 @@ class BroadcastManager:
         records = [task.record for task in self._tasks.values()]
         return Counter("waiting" if record is None else str(record.state) for record in records)
 
+    @property
+    def expiring(self) -> int:
+        """The number of finished broadcasts whose records wait to expire."""
+        return self._expirer.waiting
+
     # --- requests ---
 
     async def broadcast(self, request: Broadcast) -> BroadcastInfo:

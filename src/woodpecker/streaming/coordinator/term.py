@@ -240,6 +240,7 @@ class CoordinatorTerm:
         states = self.assigner.states()
         unassigned = states.total() - states[Assignment.ASSIGNED]
         gauge(Gauge.STREAM_UNASSIGNED, 0 if is_over else unassigned)
+        gauge(Gauge.STREAM_BROADCASTS_EXPIRING, 0 if is_over else self.broadcasts.expiring)
         counts = (
             (Gauge.STREAM_ASSIGNMENTS, "state", Assignment, states),
             (Gauge.STREAM_NODES, "standing", NodeHealth, self.membership.standings()),
