@@ -26,6 +26,9 @@ FLOOD_BYTES = 256 << 10  # the size to which a client's buffer grows for many sm
 POOLED_BYTES = 256 << 10  # a smaller buffer is cleared faster than the pool finds one
 JOINED_BYTES = 64 << 10  # up to this size, a copy costs less than a system call
 HELD_BYTES = 4 << 10  # small frames may wait for the next one, up to this total
+# A frame that passes through the writing task takes two iterations of the event loop, in which a
+# busy server accepts much more from producers. So this much may skip the task between two such frames.
+PROMPT_BYTES = 8 << 20
 IDLE_S = 5
 PROBE_S = 5
 DEAD_MS = 60_000  # also applies to a peer that is alive but reads nothing
@@ -40,6 +43,9 @@ class Direct(asyncio.BufferedProtocol):
     Args:
         flood_bytes: a buffer that small frames have filled grows to this size, because the event
             loop reads at most one buffer in an iteration.
+
+    Attributes:
+        prompt_max_bytes: ``write_soon`` also takes large frames up to this size.
     """
 
     def __init__(self, flood_bytes: int = LEAST_BYTES) -> None:
@@ -51,6 +57,7 @@ class Direct(asyncio.BufferedProtocol):
         self._start = self._end = 0  # the bytes that have arrived but are not read yet
         self._wanted = 0
         self._unsent = b""
+        self.prompt_max_bytes = self._prompt_bytes = 0
         self._take_at_once: Take | None = None
         self._is_deaf = self._is_between_frames = self._may_write = False
         self._shrinking: asyncio.TimerHandle | None = None
@@ -103,7 +110,10 @@ class Direct(asyncio.BufferedProtocol):
             has_more: another frame follows at once, so small ones may share its system call.
         """
         await self._writable.wait()
-        transport = self._open()
+        self._prompt_bytes = 0
+        self._write(self._open(), frame, has_more=has_more)
+
+    def _write(self, transport: asyncio.Transport, frame: bytes, *, has_more: bool = False) -> None:
         head, self._unsent = self._unsent + _LENGTH.pack(len(frame)), b""
         if len(frame) > JOINED_BYTES and not isinstance(transport, asyncio.Transport):
             # Unlike asyncio, uvloop sends both with one system call and without a copy.
@@ -125,13 +135,25 @@ class Direct(asyncio.BufferedProtocol):
         return 0 if self._transport is None else unsent_bytes(self._transport)
 
     def write_soon(self, frame: bytes) -> bool:
-        """Send a small frame with the others of this turn of the event loop, or return False."""
+        """Send a frame without waiting, or return False.
+
+        A small one goes with the others of this turn of the event loop.
+        """
         unsent = self._unsent
         if not self._may_write or len(unsent) + (size_bytes := len(frame)) > HELD_BYTES:
-            return False
+            return self._may_write and self._write_large(frame)
         if not unsent:
             self._loop.call_soon(self._flush)
         self._unsent = unsent + _LENGTH.pack(size_bytes) + frame
+        return True
+
+    def _write_large(self, frame: bytes) -> bool:
+        most_bytes = min(self.prompt_max_bytes, PROMPT_BYTES - self._prompt_bytes)
+        transport = self._transport
+        if not JOINED_BYTES < len(frame) <= most_bytes or not transport or transport.is_closing():
+            return False
+        self._prompt_bytes += len(frame)
+        self._write(transport, frame)
         return True
 
     def _flush(self) -> None:

@@ -71,6 +71,8 @@ class GrpcRoute:
     def attach(self, direct: Direct) -> None:
         """Adopt a direct connection whose ticket and answer have been verified."""
         self._direct = direct
+        if not self._is_client:
+            direct.prompt_max_bytes = self._settings.max_frame_bytes
         if self._is_cut:
             direct.abort()
 

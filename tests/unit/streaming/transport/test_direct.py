@@ -106,6 +106,23 @@ async def test_small_frames_wake_neither_the_reading_nor_the_writing_task(monkey
                 await exchange(stream, size_bytes)
 
 
+async def test_a_servers_large_frames_pass_through_the_writing_task_only_now_and_then(monkeypatch):
+    monkeypatch.setattr(direct, "PROMPT_BYTES", 450_000)
+    sizes, write = [], direct.Direct.write
+
+    async def counted(connection, frame, **options):
+        sizes.append(len(frame))
+        await write(connection, frame, **options)
+
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        await exchange(stream, 1)
+        monkeypatch.setattr(direct.Direct, "write", counted)
+        for _ in range(20):
+            await exchange(stream, 100_000)
+        assert sum(size_bytes > 100_000 for size_bytes in sizes) == 4
+
+
 async def test_frames_of_all_sizes_keep_their_order_in_bursts():
     rng = random.Random(0)
     async with opened() as (_, _, stream):
