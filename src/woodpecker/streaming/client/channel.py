@@ -356,7 +356,7 @@ class Channel(ChannelAdmin):
             Unavailable: The service or the store was unreachable for a minute.
         """
         # Programs that only send or consume need not load the client of plain logs.
-        from woodpecker.client.replica_base import StateFunctions  # noqa: PLC0415
+        from woodpecker.client.replica_base import StateFunctions  # noqa: PLC0415  see above
         from woodpecker.streaming.client.replicas.replica import ReplicaOptions  # noqa: PLC0415
 
         options = ReplicaOptions(

@@ -98,6 +98,14 @@ class Layout:
         await self._refresh(waits=self.is_stale)
         return self.partitions
 
+    async def confirmed(self) -> Sequence[ChannelInfo]:
+        """Return the partitions that exist now, and wait for a coordinator to say so [C881].
+
+        A coordinator that this client cannot reach may still add partitions. Raises: as ``current``.
+        """
+        await self._refresh(waits=True)
+        return self.partitions
+
     async def catch_up(self) -> Sequence[ChannelInfo]:
         """Return the partitions for a follower to start with. It learns of any others later."""
         if self.is_stale:

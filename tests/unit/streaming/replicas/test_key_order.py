@@ -12,8 +12,11 @@ from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
 from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
+from woodpecker.streaming.client.connection import calls
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.requests import Locate
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 KEYS = [b"%d" % number for number in range(24)]
@@ -97,6 +100,39 @@ async def test_a_replica_that_misses_the_announcement_keeps_the_order(monkeypatc
             await put(db.rows, key, "first")
             await replica.wait_for(await put(db.rows.partition(0), key, "second"))
             assert state.seen == ["first", "second"]
+
+
+@pytest.mark.parametrize("call", ["wait_for", "catch_up"])
+@on_virtual_time
+async def test_a_replica_that_is_cut_off_from_the_coordinator_waits_for_it(monkeypatch, call):
+    key, ask, is_cut_off = moving((2, 3), (0, 2)), calls._Question.put, False
+
+    async def ask_unless_cut_off(question, address, request):
+        if is_cut_off and question._env is other.environment and isinstance(request, Locate):
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message="no route"))
+        return await ask(question, address, request)
+
+    monkeypatch.setattr(calls._Question, "put", ask_unless_cut_off)
+    async with (
+        wp.connect("memory://", runtime=VirtualRuntime()) as store,
+        served(store, address := Address(store)) as db,
+        address.connect() as other,
+    ):
+        deaf = await other.open_channel("rows")
+        monkeypatch.setattr(other.environment.routing, "on_growth", lambda _: None)
+        async with deaf.replica((state := Rows()).apply) as replica:
+            is_cut_off = True
+            await db.client.alter_channel("rows", partitions=3)
+            await put(db.rows, key, "first")
+            if call == "wait_for":
+                reading = replica.wait_for(await put(db.rows.partition(0), key, "second"))
+            else:
+                reading = replica.catch_up()
+            done, (waiting,) = await asyncio.wait([asyncio.create_task(reading)], timeout=10)
+            assert not done and state.seen == []
+            is_cut_off = False
+            await waiting
+            assert state.seen == (["first", "second"] if call == "wait_for" else ["first"])
 
 
 @on_virtual_time

@@ -460,7 +460,7 @@ class BatchConsumption(Closing):
 class BatchesAndSignals(BatchConsumption):
     """A ``BatchConsumption`` that also yields each ``TickSignal``."""
 
-    async def __anext__(self) -> list[Message] | TickSignal:  # type: ignore[override]
+    async def __anext__(self) -> list[Message] | TickSignal:  # type: ignore[override]  # it yields more
         while (delivery := await self._deliveries.next()) is not None:
             if item := delivery.messages or delivery.signal:
                 return item

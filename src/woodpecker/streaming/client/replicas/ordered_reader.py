@@ -304,7 +304,7 @@ class OrderedReader:
         while any(part.is_unconfirmed for part in self._parts):
             arrived = [(part, _arrived(part)) for part in self._parts]
             try:
-                await self._layout.current()
+                await self._layout.confirmed()
             except Unavailable:
                 await self._env.runtime.sleep_ms(RETRY_MS)
                 continue
@@ -459,7 +459,7 @@ def _arrived(part: _Partition) -> Position:
 
 def _first_barrier(messages: list[Message]) -> int | None:
     # Most messages have no properties, and a barrier has at least one.
-    for message in [one for one in messages if one._properties and one.key is None]:  # noqa: SLF001
+    for message in [one for one in messages if one._properties and one.key is None]:  # noqa: SLF001  for speed
         if (origin := message.broadcast) is not None and origin.is_barrier:
             return next(at for at, one in enumerate(messages) if one is message)
     return None

@@ -178,7 +178,7 @@ class ChannelReplica(BaseReplica):
             timeout_s: How long to wait. By default there is no limit.
         Raises:
             TimeoutError: ``timeout_s`` has passed. The replica stays usable.
-            Unavailable: A leader did not answer within the client's ``timeout_s``.
+            Unavailable: A leader or the coordinator did not answer within the client's ``timeout_s``.
         """
         _check_seconds("max_age_s", max_age_s)
         _check_seconds("timeout_s", timeout_s)
@@ -257,7 +257,7 @@ class ChannelReplica(BaseReplica):
         async def ask_leaders() -> None:
             points.extend(await ask(layout.partitions))
 
-        await together(lambda work: work(), (ask_leaders, layout.current))
+        await together(lambda work: work(), (ask_leaders, layout.confirmed))
         while len(points) < len(layout.partitions):
             points += await ask(layout.partitions[len(points) :])
         self._created_ticks += [one.created_tick for one in points[len(self._created_ticks) :]]
@@ -270,7 +270,7 @@ class ChannelReplica(BaseReplica):
             self._check()
             reader = self._reader
             # Every partition that is behind is asked for its progress.
-            if reader is not None and all([reader.has_reached(*one) for one in points.items()]):  # noqa: C419
+            if reader is not None and all([reader.has_reached(*one) for one in points.items()]):  # noqa: C419  asks all
                 doubted = {
                     (reader, number)
                     for number, point in points.items()
