@@ -13,9 +13,11 @@ import pytest
 from tests.conformance.patience import patient_settings
 
 import woodpecker as wp
+from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage import cloud, cloud_config
 from woodpecker.storage.cloud import CHECKED_BYTES, CloudObjectStore
+from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.testing.conformance.object_store import listing, read
 from woodpecker.testing.servers.fault_proxy import FaultProxy, answer_error
@@ -82,6 +84,16 @@ async def bucket_on(server):
 
 async def keys_in(store):
     return [info.key for info in await listing(store, "")]
+
+
+class Requests(Observer):
+    def __init__(self):
+        super().__init__()
+        self.by_result = Counter()
+
+    def count(self, name, n=1, **labels):
+        if "result" in labels:
+            self.by_result[labels["result"]] += n
 
 
 class Archive:
@@ -183,6 +195,16 @@ async def test_an_sdk_without_the_algorithm_fails_no_write(minio, monkeypatch):
     async with bucket_on(minio) as (gateway, store):
         assert not await store.create_checked("a", LARGE)
         assert (await read(store, "a"), gateway.seen["PUT", "probe"]) == (LARGE, 0)
+
+
+async def test_probes_are_counted_among_the_requests(minio):
+    async with bucket_on(minio) as (gateway, store):
+        requests = Requests()
+        observed = InstrumentedStore(store, requests, SystemRuntime())
+        assert await observed.create_checked("a", LARGE)
+        assert await observed.create_checked("b", LARGE)
+        assert requests.by_result == {"ok": 2, "probe": 4}
+        assert gateway.methods["PUT"] == 6
 
 
 async def test_a_small_object_costs_no_probe(minio):

@@ -27,9 +27,11 @@ from woodpecker.errors import (
 )
 from woodpecker.host.buffer_pool import BUFFERS
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.observability.names import Counter
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage import creating
 from woodpecker.storage.base import Buffer, ObjectStore, WideStream
+from woodpecker.storage.names import BulkLength
 
 TRIES = 5
 
@@ -109,7 +111,7 @@ class LogObjects:
         is_synced = await creating.checks_writes(store)
         is_checked = await self._create(store, key, name, data, long_lived=long_lived, checks=True)
         await self._confirm(store, key, name)
-        return "checksum" if is_checked else "sync" if is_synced else "read_back"
+        return self._counted("checksum" if is_checked else "sync" if is_synced else "read_back")
 
     async def put_stream(
         self, name: str, parts: AsyncIterable[Buffer], *, storage: int = 0, long_lived: bool = False
@@ -125,7 +127,11 @@ class LogObjects:
         is_synced = await creating.checks_writes(store)
         await store.write_stream(key, WideStream(parts, 0, long_lived, is_narrow=True))
         await self._confirm(store, key, name)
-        return "sync" if is_synced else "read_back"
+        return self._counted("sync" if is_synced else "read_back")
+
+    def _counted(self, proof: Proof) -> Proof:
+        self._env.observer.count(Counter.STORE_PROOFS, proof=proof)
+        return proof
 
     async def _store(self, storage: int) -> ObjectStore:
         stores = await self._stores()
@@ -237,6 +243,11 @@ class LogObjects:
     def _check_writable(self) -> None:
         if self._env.read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
+
+
+def in_bulk(length: int) -> int:
+    """Return a ``length`` for ``LogObjects.read`` that lets a directory bypass the page cache."""
+    return BulkLength(length)
 
 
 async def storages_with_class(objects: LogObjects) -> set[int]:

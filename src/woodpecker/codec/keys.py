@@ -24,6 +24,7 @@ Object store, relative to its root prefix:
 ``stores/<store id>``                               marker of a store whose logs keep segments here, too
 ``stamps/<number>-<token>``                         empty object by which a service notices old metadata
 ``stamps/note-<kind>``                              note of a service's logins or settings
+``probe/checksum-<token>``                          short-lived object by which a member tests checksums
 ``probe/health-<node>-<number>``                    short-lived object by which a member tests the store
 ``<log id>/<segment>/<number>``                     block or end mark of a segment of kind object
 ``<log id>/sealed/<segment>-<end seq>-<digest>``    sealed segment

@@ -44,6 +44,12 @@ class Counter(Name):
         ("op", "result"),
         "object store requests by operation and result (ok, or the code of the error)",
     )
+    STORE_PROOFS = (
+        "store_proofs",
+        "",
+        ("proof",),
+        "archive objects written, by what proves their bytes (checksum, sync or read_back)",
+    )
     STORE_SENT_BYTES = "store_sent_bytes", "bytes", (), "bytes sent to object stores"
     STORE_RECEIVED_BYTES = "store_received_bytes", "bytes", (), "bytes got from object stores"
     METADATA_REQUESTS = (

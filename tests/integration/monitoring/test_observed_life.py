@@ -149,6 +149,8 @@ async def test_every_name_is_reported_sooner_or_later(tmp_path, monkeypatch):
     monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
     seen = Recorder()
     await live(tmp_path / "store", "object", seen)
+    async with wp.connect(tmp_path / "store", observer=seen, background=False) as client:
+        await (await client.create_log("archived")).objects.put_proven("archive/0", b"slices")
     rare = {Event.WRITER_FAILED, Event.BACKGROUND_FAILED, Counter.BACKGROUND_ERRORS}
     rare |= {Event.NODE_STOPPED, Event.NODE_LOST}  # of LogStore nodes whose disks fail
     names = {name for family in FAMILIES for name in family}

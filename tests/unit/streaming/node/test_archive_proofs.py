@@ -10,6 +10,7 @@ from tests.unit.streaming.node.test_archive_rounds import shared_log, write_obje
 
 from woodpecker.errors import Corrupt, OutcomeUnknown
 from woodpecker.host.buffer_pool import BufferPool
+from woodpecker.observability.names import Counter
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.node.archive import store
@@ -46,6 +47,15 @@ def give_proof(monkeypatch, proof, before_sending=lambda _: None):
     monkeypatch.setattr(FaultyObjectStore, "checks_writes", checks_writes)
 
 
+class Tally:
+    def __init__(self):
+        self.proofs = []
+
+    def count(self, name, n=1, **labels):
+        if name is Counter.STORE_PROOFS:
+            self.proofs.append(labels["proof"])
+
+
 def filled(new):
     new.parts += PARTS
     new.size_bytes = len(WHOLE)
@@ -76,12 +86,15 @@ def is_read_back(member):
 async def test_an_object_is_read_back_unless_the_store_proves_it(monkeypatch, pool, proof):
     give_proof(monkeypatch, proof)
     async with shared_log() as (cluster, member, _):
+        tally = Tally()
+        monkeypatch.setattr(member.leader.archive._objects._env.observer, "count", tally.count)
         for _ in range(2):
             with member.leader.archive.new_object() as new:
                 await write_object(member, filled(new))
             assert new.stored is not None
         assert stored(cluster) == [WHOLE, WHOLE]
         assert is_read_back(member) == (proof == "read_back")
+        assert tally.proofs == [proof, proof]
         assert pool.new_bytes < 2 * len(WHOLE), "the second object has reused the buffer"
 
 

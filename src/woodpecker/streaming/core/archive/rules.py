@@ -4,9 +4,9 @@
   transaction is stored whole, at its commit.
 - [C51] For a channel with uncopied messages the fold holds the ``low`` from which the log yields them
   whole. The end of the archive is not enough, because a native transaction may straddle it.
-- [C52] An object is written and read back before a record names it. An extension is admitted only if
-  the archive still ends where the round began. A replacement is admitted only if its slices are all
-  still listed and the policy has not changed.
+- [C52] An object is written and proven [C920] before a record names it. An extension is admitted only
+  if the archive still ends where the round began. A replacement is admitted only if its slices are
+  all still listed and the policy has not changed.
 - [C53] A record raises a channel's start before anything is dropped or skipped for age or size.
 - [C54] An object's name carries the tick at which its writer became leader, and only that leader may
   add it to the fold.
