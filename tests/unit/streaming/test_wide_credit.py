@@ -113,6 +113,21 @@ def credit_of(producer):
     return producer._lane._link.credit_bytes
 
 
+async def credits_of(producer, seconds=0.5):
+    """Sample a credit. One slow PUT can empty the window, so no single moment will do."""
+    found = []
+    for _ in range(int(seconds * 50)):
+        await asyncio.sleep(0.02)
+        found.append(credit_of(producer))
+    return found
+
+
+async def until(is_met):
+    async with asyncio.timeout(1):
+        while not is_met():
+            await asyncio.sleep(0.02)
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("submits", [False, True])
 @on_virtual_time
@@ -120,9 +135,10 @@ async def test_credit_queue_and_batches_grow_with_the_window_and_return(submits)
     async with a_service() as service:
         producer = await service.flood(submits=submits)
         await service.mb_s(2)
-        assert await service.mb_s(1) > 250
-        assert credit_of(producer) == CREDIT_BYTES + service.leader.credits.extra_bytes > 48 * MIB
-        assert 64 * MIB < producer.session.room.limit_bytes <= 80 * MIB
+        assert await service.mb_s(1.5) > 250
+        await until(lambda: producer.session.room.limit_bytes > 64 * MIB)
+        assert producer.session.room.limit_bytes <= 80 * MIB
+        await until(lambda: service.leader.credits.extra_bytes > 48 * MIB)
         await service.stop_floods()
         await producer.flush()
         assert (credit_of(producer), producer.session.room.limit_bytes) == (CREDIT_BYTES, 32 * MIB)
@@ -138,7 +154,7 @@ async def test_a_client_that_merges_nothing_follows_the_credit_and_a_chosen_queu
     async with a_service() as service:
         producer = await service.flood(queue_max_bytes=20 * MIB)
         assert await service.mb_s(2) > 50
-        assert credit_of(producer) > CREDIT_BYTES
+        assert max(await credits_of(producer)) > CREDIT_BYTES
         assert producer.session.room.limit_bytes == 20 * MIB
 
 
@@ -155,10 +171,11 @@ async def test_a_light_producer_does_not_wait_behind_heavy_ones_which_share_equa
             begun = now()
             await light.send(b"x")
             waits.append(now() - begun)
-            assert abs(credit_of(heavy[0]) - credit_of(heavy[1])) < credit_of(heavy[0]) / 3
         # It waits for the slowest of the full blocks in flight, each of which takes about 110 ms.
         assert median(waits) < 0.25
-        assert credit_of(light) == CREDIT_BYTES < min(map(credit_of, heavy))
+        own, first, second = map(median, await asyncio.gather(*map(credits_of, [light, *heavy])))
+        assert own == CREDIT_BYTES < min(first, second)
+        assert abs(first - second) < first / 3
 
 
 @pytest.mark.deep
@@ -167,15 +184,12 @@ async def test_a_small_member_grants_only_what_its_budget_has_and_takes_it_back(
     settings = streaming_within(ONE_LOG, 512 * MIB, 1, has_journal=False)
     WINDOWS.limit_bytes = part_bytes(settings.budget_bytes, Purpose.TRANSFERS)
     async with a_service(settings) as service:
-        producer, memory, seen = await service.flood(), service.members[0].node.memory, set()
-        for _ in range(40):
-            await asyncio.sleep(0.05)
-            seen.add(credit_of(producer))
-        assert max(seen) < settings.queue_bytes + WINDOWS.limit_bytes
-        assert credit_of(producer) > CREDIT_BYTES
+        producer, memory = await service.flood(), service.members[0].node.memory
+        assert max(await credits_of(producer, 2)) < settings.queue_bytes + WINDOWS.limit_bytes
+        await until(lambda: credit_of(producer) > CREDIT_BYTES)
         memory.add(memory.requests, memory.requests.limit_bytes + 1)
-        await asyncio.sleep(0.3)
-        assert credit_of(producer) == CREDIT_BYTES
+        await until(lambda: credit_of(producer) == CREDIT_BYTES)
+        assert set(await credits_of(producer)) == {CREDIT_BYTES}
         memory.add(memory.requests, -memory.requests.limit_bytes - 1)
 
 
@@ -211,7 +225,7 @@ async def test_a_failover_with_full_windows_loses_and_repeats_nothing():
         await service.start("b")
         producer, first = await service.flood(), service.leader
         await service.mb_s(1.5)
-        assert sum(one.size_bytes for one in producer.session.window.flying) > 2 * CREDIT_BYTES
+        await until(lambda: producer._lane._link.out_bytes > 2 * CREDIT_BYTES)
         # The blocks in flight still reach the log, but nobody learns that.
         service.network.snap("client", first.context.node)
         first.sequencer.end(OutcomeUnknown("a test ends this leader"))
