@@ -109,14 +109,10 @@ async def test_duckdb_restarts_from_a_snapshot_with_its_schema(tmp_path):
     def follow(channel, snapshots):
         exec(block, names := {})
 
-        def apply(messages):
-            for message in messages:
-                names["db"].execute(message.payload.decode())
-
         # What `load` does not replace would show in the list of tables.
         names["db"].execute("create table stale (id integer)")
         return names["db"], channel.replica(
-            apply, save=names["save"], load=names["load"], snapshots=snapshots, trim=True
+            names["apply"], save=names["save"], load=names["load"], snapshots=snapshots, trim=True
         )
 
     async with (

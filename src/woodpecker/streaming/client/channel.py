@@ -51,6 +51,7 @@ from woodpecker.streaming.client.write.partitioned import (
     PartitionedProducer,
 )
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.client.write.shards import ShardProducer
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.channels.protection import is_protected
@@ -97,8 +98,11 @@ class Channel(ChannelAdmin):
         info: ChannelInfo,
         others: Sequence[ChannelInfo] = (),
         layout: Layout | None = None,
+        *,
+        whole: Layout | None = None,
     ) -> None:
         """Internal: the client creates handles. Without ``layout``, the partitions are fixed."""
+        self._whole = whole  # of the handle whose ``partition`` returned this one
         super().__init__(env, lanes, layout or Layout(env, (info, *others), is_whole=bool(others)))
         self.attributes = dict(self._info.attributes)
         self.retention_age_s = self._info.retention_age_s
@@ -177,12 +181,14 @@ class Channel(ChannelAdmin):
         """
         if not 0 <= number < self.partitions:
             raise InvalidRequest(f"channel {self.name!r} has partitions 0 to {self.partitions - 1}")
-        return Channel(self._env, self._lanes, self._layout.partitions[number])
+        whole = self._layout if self._layout.is_whole else self._whole
+        return Channel(self._env, self._lanes, self._layout.partitions[number], whole=whole)
 
     def partition_of(self, key: Text) -> int:
         """Return the number of the partition to which the channel's producers send a key.
 
         Use it to divide a batch or a transaction. The result can change when partitions are added.
+        The producers of this handle's partitions then refuse the keys that have moved away.
 
         Raises:
             InvalidRequest: The key is empty, or this is a handle to one partition.
@@ -193,6 +199,7 @@ class Channel(ChannelAdmin):
             )
         if not (data := as_bytes(key, "a key")):
             raise InvalidRequest("a message without a key can go to any partition: give a key")
+        self._layout.divided_by.add(self.partitions)
         return partition_of(data, self.partitions)
 
     def producer(self, name: str | None = None, *, queue_max_bytes: int | None = None) -> Producer:
@@ -210,6 +217,8 @@ class Channel(ChannelAdmin):
         if self._layout.is_whole:
             return PartitionedProducer(self._env, self._lanes, self._layout, name, queue_max_bytes)
         lane = self._lanes.produce(self.pchannel)
+        if self._whole is not None:
+            return ShardProducer(self._env, lane, self._layout, name, queue_max_bytes, self._whole)
         return PartitionProducer(self._env, lane, self._layout, name, queue_max_bytes)
 
     @overload

@@ -57,6 +57,7 @@ class Layout:
 
     Attributes:
         first_number: the number in its channel of the first partition that the handle covers.
+        divided_by: the numbers of partitions at which ``Channel.partition_of`` has been asked.
         followers: the running readers and producers, each with its unbound method to call after a
             growth. They drop out when they are garbage collected.
     """
@@ -68,6 +69,7 @@ class Layout:
         self.first = partitions[0]
         self.first_number = origin_of(self.first).number
         self.is_whole = is_whole
+        self.divided_by: set[int] = set()
         self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
         self._doubts = self._resolved = 0

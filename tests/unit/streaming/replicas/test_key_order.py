@@ -12,6 +12,7 @@ from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
 from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
+from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.connection import calls
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core.channels.partitioning import partition_of
@@ -83,6 +84,41 @@ async def test_a_writer_with_an_outdated_count_cannot_make_replicas_differ(homes
                 await replica.wait_for(await producer.send(value.encode(), key=key))
         async with db.rows.replica((late := Rows()).apply):
             assert late.seen == live.seen == values
+
+
+async def in_a_transaction(producer, message):
+    async with producer.transaction() as transaction:
+        await transaction.send_many([message])
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda producer, message: producer.send(message),
+        lambda producer, message: producer.send(bytes(5 << 20), key=message.key),
+        lambda producer, message: producer.submit(message),
+        lambda producer, message: producer.send_many([b"no key", message]),
+        lambda producer, message: producer.delete(message.key),
+        in_a_transaction,
+    ],
+    ids=["send", "large", "submit", "send_many", "delete", "transaction"],
+)
+@on_virtual_time
+async def test_a_producer_that_was_chosen_by_partition_of_refuses_a_moved_key(write):
+    moved, stayed, foreign = (moving((4, 6), homes) for homes in [(1, 3), (1, 1), (2, 2)])
+    async with (
+        database(4) as db,
+        db.rows.partition(db.rows.partition_of(moved)).producer() as kept,
+    ):
+        await write(kept, wp.Message(b"before", key=moved))
+        await db.client.alter_channel("rows", partitions=6)
+        await asyncio.sleep(0.1)
+        with pytest.raises(InvalidRequest, match=r"grown to 6 .* from partition 1 to 3"):
+            await write(kept, wp.Message(b"after", key=moved))
+        for key in (stayed, foreign):
+            await write(kept, wp.Message(b"after", key=key))
+        keys = [one.key async for one in db.rows.partition(1).consume(end="tail") if one.key]
+        assert keys == [moved, stayed, foreign]
 
 
 @on_virtual_time

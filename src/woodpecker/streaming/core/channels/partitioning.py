@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 _MIX = 0x5BD1E995
 _SEED = 0x9747B28C
 _WORD = 0xFFFFFFFF
@@ -10,6 +12,12 @@ _WORD = 0xFFFFFFFF
 def partition_of(key: bytes, count: int) -> int:
     """One of ``count``, always the same one."""
     return (murmur2(key) & 0x7FFFFFFF) % count
+
+
+def moved_to(key: bytes, number: int, earlier_counts: Iterable[int], count: int) -> int | None:
+    """Return the partition of a key that was once in partition ``number`` and has left, or None."""
+    was_there = any(partition_of(key, earlier) == number for earlier in earlier_counts)
+    return home if was_there and (home := partition_of(key, count)) != number else None
 
 
 def murmur2(data: bytes) -> int:

@@ -1,0 +1,63 @@
+"""The producer of a partition that a program may have chosen with ``Channel.partition_of``."""
+
+from __future__ import annotations
+
+from reprlib import repr as brief
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.messages import Item, Message, Payload, PropertyInput, Text
+from woodpecker.streaming.client.write.names import PartitionProducer
+from woodpecker.streaming.client.write.produce_stream import ProduceLane
+from woodpecker.streaming.core.channels.partitioning import moved_to
+
+
+class ShardProducer(PartitionProducer):
+    """Refuses a key that added partitions have moved away since the program divided its keys.
+
+    Other writers send that key to its new partition. Only ticks would then order its messages, and
+    those of two logs can be seconds apart after a crash.
+
+    Args:
+        whole: the layout of the handle that this partition's handle came from.
+    """
+
+    def __init__(
+        self, env: Environment, lane: ProduceLane, layout: Layout, name: str | None,
+        queue_max_bytes: int | None, whole: Layout,
+    ) -> None:  # fmt: skip
+        super().__init__(env, lane, layout, name, queue_max_bytes)
+        self._whole = whole
+
+    def message(
+        self,
+        payload: Payload | Message,
+        key: Text | None,
+        properties: PropertyInput | None,
+        type_: str | None,
+    ) -> Item:
+        """See ``Producer``."""
+        item = super().message(payload, key, properties, type_)
+        # A message that is sent in pieces does not pass ``check_batch``.
+        if self._is_large(item):
+            self._check_keys([item])
+        return item
+
+    def check_batch(self, messages: list[Item]) -> int:
+        """See ``Producer``."""
+        self._check_keys(messages)
+        return super().check_batch(messages)
+
+    def _check_keys(self, messages: list[Item]) -> None:
+        count, number = len(self._whole.partitions), self._layout.first_number
+        if not (earlier := self._whole.divided_by - {count}):
+            return
+        for item in messages:
+            key = None if isinstance(item, bytes) else item.key
+            if key is not None and (home := moved_to(key, number, earlier, count)) is not None:
+                raise InvalidRequest(
+                    f"channel {self._whole.first.name!r} has grown to {count} partitions, which "
+                    f"moved the key {brief(key)} from partition {number} to {home}. Nothing was "
+                    "sent, because it could lose its order here: ask partition_of again"
+                )
