@@ -75,7 +75,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is short of CPU time, and its clients wait for their turns"
+          summary: "{{ $labels.instance }} is short of CPU time, and its requests are queued"
       - alert: WoodpeckerLogsNotServed
         expr: sum by (job) (woodpecker_stream_unassigned_pchannels) > 0
         for: 2m

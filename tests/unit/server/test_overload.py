@@ -52,7 +52,7 @@ async def test_status_names_a_full_process_until_it_has_recovered():
         queue = service.node.scheduler.queues[Kind.COMMIT]
         queue.work_us, queue.waits, queue.waited_s = 10**7, 100, 30
         (text,) = await notices()
-        assert "wait 300 ms" in text and "commit less often" in text
+        assert "queued for 300 ms" in text and "commit less often" in text
         samples = [
             one for metric in _turn_metrics(service.node.scheduler) for one in metric.samples
         ]

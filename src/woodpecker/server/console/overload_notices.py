@@ -39,7 +39,7 @@ def overload_notices(state: ClusterState, level: str) -> list[Need]:
             # A newer member may know other kinds.
             what, remedy = ADVICE.get(full.kind, ("other requests", "Send fewer of them"))
             text = (
-                f"{node.node} is short of CPU time, so clients wait {full.wait_ms} ms for a turn. "
+                f"{node.node} is short of CPU time, so requests are queued for {full.wait_ms} ms. "
                 f"About {full.percent}% of its work is for {what}. {remedy}, or add workers or members."
             )
             notices.append(Need(level=level, text=text, command=MANUAL))

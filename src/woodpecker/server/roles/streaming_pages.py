@@ -30,19 +30,19 @@ PREFIX = "woodpecker_stream_"
 MEMBER = {
     "ready": "1 while it takes part",
     "leader": "1 while this coordinator leads",
-    "epoch": "of this coordinator, while it leads",
-    "missing_nodes": "how many fewer nodes live than expected_nodes; only the leading coordinator reports this",
+    "epoch": "the epoch of this coordinator, while it leads",
+    "missing_nodes": "how many of expected_nodes are not alive; only the leading coordinator reports this",
     "cost_per_month": "dollars for this node's present rate of requests to the bucket, at S3's prices",
 }
 # The fields of ``PchannelStatus`` that become metrics, with their help texts.
 PCHANNEL = {
-    "term": "under which this node has it",
+    "term": "the term in which this node leads the pchannel",
     "bytes_s": "bytes a second taken from producers",
     "lag_ms": "age of the oldest batch that is not durable yet",
-    "memory_bytes": "held in memory for it",
-    "vchannels": "channels on it",
-    "done_bytes": "of an opening: read so far",
-    "total_bytes": "of an opening: to be read",
+    "memory_bytes": "bytes held in memory for the pchannel",
+    "vchannels": "partitions on the pchannel",
+    "done_bytes": "bytes replayed so far, while the pchannel is being opened",
+    "total_bytes": "bytes to replay in all, while the pchannel is being opened",
 }
 SHARES = "rate_share_entries"
 DOWN, BLOCKED = "member_down", "dead_letters_blocked"
@@ -53,14 +53,14 @@ POOL, POOL_ALLOCATED = "buffer_pool_bytes", "buffer_pool_allocated_bytes_total"
 # The names and help texts of the metrics of the scheduler's queues.
 TURN_COUNTERS = {
     "turn_work_ms_total": "estimated time of the work that was started, by kind",
-    "turn_waits_total": "turns that had to wait, by kind",
+    "turn_waits_total": "how often work was queued for CPU time, by kind",
     "turn_wait_ms_total": "the sum of those waits, by kind",
 }
 TURN_GAUGES = {
-    "turns_waiting": "clients that wait for a turn, by kind",
+    "turns_waiting": "clients that are queued for CPU time, by kind",
     "turn_longest_wait_ms": "how long the oldest of them has waited, by kind",
 }
-ASSIGNMENTS = "pchannels that this node has been given, by what it does with them"
+ASSIGNMENTS = "pchannels that are assigned to this node, by state"
 
 
 def status_of(member: Member) -> dict[str, Any]:

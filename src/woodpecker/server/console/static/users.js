@@ -60,7 +60,7 @@ const QuotaTable = ({ rows }) => html`<${Table}
     ["Channels", (quota) => quota.names],
     ["Write rate", (quota) => rate(quota.bytes_s)],
     ["Read rate", (quota) => rate(quota.read_bytes_s)],
-    ["Kept", (quota) => (quota.bytes_kept ? bytes(quota.bytes_kept) : "")],
+    ["Retained data", (quota) => (quota.bytes_kept ? bytes(quota.bytes_kept) : "")],
     ["Partitions", (quota) => (quota.channels ? count(quota.channels) : "")],
     ["Consumers", (quota) => (quota.consumers ? count(quota.consumers) : "")],
     ["Modes", (quota) => (quota.modes ? quota.modes.join(", ") || "none" : "")],
