@@ -49,6 +49,7 @@ def test_the_program_and_the_commands(tmp_path):
     assert (state.seen, state.loads) == (["row", "schema"] * 2, 1)
     verify = "log", "verify", "rows-state"
     assert b"verified snapshot 2 of replica 'state' of channel 'rows'" in cli.ok(*verify)
+    assert cli.ok(*verify).startswith(b"log rows-state is intact: no entries, 2 snapshots\n")
     assert cli.json(*verify)["snapshots"][0] == {"replica": "state", "seq": 2, "channel": "rows"}
     asyncio.run(run(Rows(), trim_all))
     assert "cannot start" in cli.fails(14, "log", "verify", "rows-state")

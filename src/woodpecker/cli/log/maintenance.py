@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.client.log import Log
     from woodpecker.client.retention import TrimReport
+    from woodpecker.client.verify import VerifyReport
 
 
 def add_to(app: typer.Typer) -> None:
@@ -183,12 +184,7 @@ def verify(
         if session.is_json:
             print_json(report)
             return
-        verdict = "has intact entries" if report.damaged_snapshots else "is intact"
-        print(
-            f"log {name} {verdict}: {seqs_text(report.first_seq, report.next_seq)}, "
-            f"{counted(report.blocks, 'block')} in "
-            f"{counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
-        )
+        print(f"log {name} {_verdict_text(report)}")
         print(f"digest {report.digest}")
         for one in report.snapshots:
             print(f"verified {one}")
@@ -196,6 +192,21 @@ def verify(
             print(f"repaired {key}")
 
     session.with_log(name, work, reads=not repair)
+
+
+def _verdict_text(report: VerifyReport) -> str:
+    damaged = len(report.damaged_snapshots)
+    snapshots = len(report.snapshots) + damaged
+    if snapshots and report.next_seq <= report.first_seq:
+        verdict = f"has {counted(damaged, 'damaged snapshot')}" if damaged else "is intact"
+        trimmed = f" left before seq {report.next_seq}" if report.next_seq else ""
+        return f"{verdict}: no entries{trimmed}, {counted(snapshots, 'snapshot')}"
+    verdict = "has intact entries" if damaged else "is intact"
+    return (
+        f"{verdict}: {seqs_text(report.first_seq, report.next_seq)}, "
+        f"{counted(report.blocks, 'block')} in "
+        f"{counted(report.segments, 'segment')}, {bytes_text(report.bytes)}"
+    )
 
 
 def recover(
