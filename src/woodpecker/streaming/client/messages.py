@@ -414,6 +414,6 @@ def from_data(data: Data, origin: PartitionId | None = None) -> Iterator[Message
         message._index = index  # noqa: SLF001
         message._low = low  # noqa: SLF001
         message._term = term  # noqa: SLF001
-        message._origin = origin  # noqa: SLF001
+        message._origin = origin  # noqa: SLF001  set directly, for speed
         message._offset_shift = shift  # noqa: SLF001  only this module sets it
         yield message

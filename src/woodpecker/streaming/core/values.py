@@ -142,8 +142,8 @@ def _set_state(position: Position, state: list[Any]) -> None:
 
 
 # Python 3.11.3 and older replace methods of these names that the class defines itself.
-Position.__getstate__ = _state_of  # type: ignore[method-assign, assignment]
-Position.__setstate__ = _set_state  # type: ignore[attr-defined]
+Position.__getstate__ = _state_of  # type: ignore[method-assign, assignment]  # for older Python
+Position.__setstate__ = _set_state  # type: ignore[attr-defined]  # the dataclass adds it
 
 
 class _Unfrozen(_WithOrigin):

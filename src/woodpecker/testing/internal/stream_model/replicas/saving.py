@@ -105,8 +105,8 @@ class SavingModel(Model[State]):
         for number, saver in enumerate(state.savers):
             if saver.done < len(self.steps):
                 step = self.steps[saver.done]
-                after, saver = self._after(step, state, number)  # noqa: PLW2901
-                savers = (*state.savers[:number], saver, *state.savers[number + 1 :])
+                after, moved = self._after(step, state, number)
+                savers = (*state.savers[:number], moved, *state.savers[number + 1 :])
                 yield f"saver {number} {step}", after._replace(savers=savers)
         if state.backup.done < len(self.backup_steps):
             step = self.backup_steps[state.backup.done]
