@@ -22,14 +22,11 @@ def sync_directory(path: str | Path) -> None:
         os.close(fd)
 
 
-def make_directory(path: Path, mode: int = 0o777) -> None:
-    """Create a directory and its missing parents, durably. Raises: OSError.
-
-    The umask reduces ``mode``, which applies neither to parents nor to an existing directory.
-    """
+def make_directory(path: Path) -> None:
+    """Create a directory and its missing parents, durably. Raises: OSError."""
     if path.is_dir():
         return
     make_directory(path.parent)
-    path.mkdir(mode, exist_ok=True)
+    path.mkdir(exist_ok=True)
     fit_directory(path)
     sync_directory(path.parent)

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -118,10 +115,7 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
             source = await open_directory(path_of(where))
             backup, done = None, f"restored {source.where}"
         warn_of(source.index.backup.caveat)
-        # This checks the settings, but creates nothing until it is opened.
-        client = session.connect(creates=True)
-        await _make_private_directories(session, source)
-        await stack.enter_async_context(client)
+        client = await stack.enter_async_context(session.connect(creates=True))
         with Reports(session) as reports:
             await restore_all(client, source, reports.take, choices, meter=reports.meter)
         count = len(await client.list_logs())
@@ -129,26 +123,6 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
             warn_of_readable_secret(client.environment.catalog.store.url)
     result = reports.all if backup is None else {"backup": backup, "logs": reports.all}
     session.report(result, f"{done}: {counted(count, 'log')}")
-
-
-async def _make_private_directories(session: Session, source: Source) -> None:
-    """Create the store's missing directories closed to other users, if the backup has a secret."""
-    from woodpecker.app.backup.records import one_of
-    from woodpecker.app.store.urls import as_url
-    from woodpecker.host.directories import make_directory
-    from woodpecker.runtime.file_pool import run_limited
-    from woodpecker.storage.url import parse_store_url
-    from woodpecker.streaming.codec.records import ACCESS
-
-    rules = one_of(source.index.backup.records, ACCESS)
-    if os.name != "posix" or rules is None or (rules.is_open and not rules.secrets):
-        return
-    for url in (as_url(session.store), session.config.text("metadata") or ""):
-        if scheme_of(url).lower() == "file":
-            path = Path(parse_store_url(as_url(url)).path)
-            # Opening the store meets the same error, and explains it.
-            with suppress(OSError):
-                await run_limited(str(path), partial(make_directory, path, 0o770))
 
 
 async def _restore_parts(
