@@ -4,6 +4,14 @@ Work that needs many iterations, such as opening a log or renewing a lease, woul
 iteration served every client that is ready. So clients' work starts only while the iteration has
 time left, and otherwise waits in the queue of its kind. The member's own work never comes here.
 
+A *turn* is the permission to start one piece of work. Three decisions are made separately:
+
+1. How much starts in one iteration: ``ITERATION_US``, plus what the ``BurstAllowance`` has saved.
+2. Which kind goes next: the ``Queue`` that has had the least time for its weight, so that a flood
+   of one kind cannot starve the others.
+3. Which client of that kind goes next: the one whose turn would end first (see ``Account``), so
+   that a heavy client cannot delay the light ones.
+
 Costs are estimates from counts, so that a simulation is repeatable. A turn only starts work and holds
 nothing, so whoever waits for one with memory or a lock cannot cause a deadlock [C680].
 """
@@ -74,6 +82,42 @@ WEIGHTS = {
 }
 
 
+class BurstAllowance:
+    """A token bucket of the time by which iterations may exceed ``ITERATION_US``.
+
+    It fills at ``BURST_SHARE`` of real time, up to ``BURST_US``, and starts full. Unlike the usual
+    bucket it can go into debt, because what an iteration really took is known only afterwards.
+
+    Attributes:
+        available_us: What the next iteration may add. It is 0 until any debt is repaid.
+    """
+
+    __slots__ = ("_balance_us", "_refilled_s", "available_us")
+
+    def __init__(self) -> None:
+        self.available_us = self._balance_us = 0.0
+        self._refilled_s = -inf
+
+    def refill(self, now_s: float) -> None:
+        """Add what was earned since the last refill, and begin to measure an iteration."""
+        earned_us = (now_s - self._refilled_s) * 1e6 * BURST_SHARE
+        self._refilled_s = now_s
+        self._balance_us = min(self._balance_us + earned_us, BURST_US)
+        self.available_us = max(self._balance_us, 0.0)
+
+    def spend(self, estimated_us: int, now_s: float) -> None:
+        """Pay for the iteration since the last refill, whose work had this estimated cost."""
+        # One large request can exceed any limit. Its estimate causes no debt, or it would cost the
+        # others their bursts on a core that is fast enough.
+        estimated_excess_us = min(max(estimated_us - ITERATION_US, 0), self.available_us)
+        measured_excess_us = (now_s - self._refilled_s) * 1e6 - LONG_ITERATION_US
+        # Both describe the same iteration, so only the larger one is paid.
+        cost_us = max(estimated_excess_us, measured_excess_us)
+        # Without a floor, one pause of the process would forbid bursts for many times its length.
+        self._balance_us = max(self._balance_us - cost_us, -MOST_DEBT_US)
+        self.available_us = max(self._balance_us, 0.0)
+
+
 class Account:
     """Remembers a client's last turn, so that the clients of a queue get equal time.
 
@@ -88,10 +132,16 @@ class Account:
         self.start_us, self.cost_us = 0.0, 0
 
 
+# The fields are ``end_us``, a number that breaks ties by arrival, ``joined_s``, ``start_us`` and the
+# function that starts the work. Every waiting request builds one, and a named tuple would be slower.
+_Turn = tuple[float, int, float, float, Callable[[], None]]
+
+
 class Queue:
     """The turns of one kind that wait, and what that kind has had so far.
 
     Attributes:
+        turns: A heap, ordered by where each turn would end on the scale of ``round_us``.
         work_us: The estimated cost of all its work, including what started at once.
         waits, waited_s: The number of turns that had to wait, and the sum of their waits.
         used_us: Its time in turns, divided by its weight. The queue with the least goes next.
@@ -112,7 +162,7 @@ class Queue:
 
     def __init__(self, kind: Kind) -> None:
         self.weight = WEIGHTS.get(kind, 1.0)
-        self.turns: list[tuple[float, int, float, float, Callable[[], None]]] = []
+        self.turns: list[_Turn] = []
         self.work_us = self.waits = 0
         self.used_us = self.round_us = self.start_us = self.waited_s = 0.0
 
@@ -140,10 +190,11 @@ class Scheduler:
         self.queues = {kind: Queue(kind) for kind in Kind}
         self._waiting: list[Queue] = []
         self._numbers = count()
+        # The ``used_us`` of the queue that went last, which is where an idle queue resumes.
         self._least_us = 0.0
         # This grows across iterations until it is full, so a quiet server rarely has to reset it.
         self._spent_us = 0
-        self._burst_us, self._refilled_s = 0.0, -inf
+        self._bursts = BurstAllowance()
         self._is_scheduled = False
 
     def charge(self, kind: Kind, cost_us: int, account: Account | None = None) -> None:
@@ -154,8 +205,9 @@ class Scheduler:
             account.kind, account.start_us, account.cost_us = kind, queue.start_us, cost_us
         self._spent_us += cost_us
         if self._spent_us >= ITERATION_US and self.has_room:
+            # Only ``_run`` resets the count, so it is needed even if nobody waits.
             self._run_soon()
-            self.has_room = self._spent_us < ITERATION_US + max(self._burst_us, 0)
+            self.has_room = self._spent_us < ITERATION_US + self._bursts.available_us
 
     def join(
         self, kind: Kind, start: Callable[[], None], account: Account | None = None,
@@ -172,10 +224,12 @@ class Scheduler:
             self._waiting.append(queue)
         start_us = queue.round_us
         if account is not None and account.kind is kind:
+            # A client that returns at once begins where its last turn ended, behind those who waited.
             start_us = max(start_us, account.start_us + account.cost_us)
             cost_us = max(cost_us, account.cost_us)
         now_s = asyncio.get_running_loop().time()
         heappush(queue.turns, (start_us + cost_us, next(self._numbers), now_s, start_us, start))
+        # Work that started at once would now overtake this turn.
         self.has_room = False
         self._run_soon()
 
@@ -187,6 +241,7 @@ class Scheduler:
         begun = asyncio.get_running_loop().create_future()
 
         def start() -> None:
+            # A waiter that was cancelled stays in the heap, because removing it would take a search.
             if not begun.done():
                 self.charge(kind, cost_us, account)
                 begun.set_result(None)
@@ -197,19 +252,14 @@ class Scheduler:
     def _run_soon(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled, loop = True, asyncio.get_running_loop()
-            earned_us = (loop.time() - self._refilled_s) * 1e6 * BURST_SHARE
-            self._burst_us, self._refilled_s = (
-                min(self._burst_us + earned_us, BURST_US),
-                loop.time(),
-            )
+            self._bursts.refill(loop.time())
             loop.call_soon(self._run)
 
     def _run(self) -> None:
+        """Pay for the iteration that has ended, and fill the new one with waiting turns."""
         now_s = asyncio.get_running_loop().time()
-        burst_us = min(max(self._spent_us - ITERATION_US, 0), max(self._burst_us, 0))
-        late_us = (now_s - self._refilled_s) * 1e6 - LONG_ITERATION_US
-        self._burst_us = max(self._burst_us - max(burst_us, late_us), -MOST_DEBT_US)
-        self._spent_us, most_us = 0, ITERATION_US + max(self._burst_us, 0)
+        self._bursts.spend(self._spent_us, now_s)
+        self._spent_us, most_us = 0, ITERATION_US + self._bursts.available_us
         try:
             while self._waiting and self._spent_us < most_us:
                 self._start_next(min(self._waiting, key=_USED), now_s)
@@ -230,8 +280,10 @@ class Scheduler:
         queue.waited_s += waited_s
         self._least_us, before_us = queue.used_us, self._spent_us
         start()
+        # Only ``start`` knows how much work it found, and it reports that through ``charge``.
         cost_us = max(self._spent_us - before_us, LEAST_TURN_US)
         self._spent_us = before_us + cost_us
         weight = max(queue.weight, WEIGHTS[Kind.PRODUCE]) if waited_s > PATIENCE_S else queue.weight
         queue.used_us += cost_us / weight
+        # Had all its clients run side by side, each would have got this part of the turn.
         queue.start_us = queue.round_us = queue.round_us + cost_us / clients
