@@ -5,8 +5,19 @@ when its live slices have been moved. The free space therefore has three parts:
 
 1. The *headroom* is for records, checkpoints and copies. Producers never use it.
 2. [C700] The *reserve* is what the logs need in order to free a segment each. Producers never use
-   it either, so the oldest segment can always be freed.
+   it either, so the oldest segment can always be freed. It is only a number, not a file.
 3. The rest is *usable*.
+
+A disk passes through these states as it fills. Each adds to the one above, and the sizes are the
+defaults. The first four are in ``Room``, and the last is ``is_exhausted``.
+
+    state      begins below              what changes
+    ample                                Work goes by the clock, as in a bucket.
+    short      4 GiB usable              Segments shrink, space is freed early, producers get a
+                                         rate, and the set-aside file is created.
+    tight      128 MiB usable            Costly ways to free space, such as early compaction, begin.
+    full       1 byte usable             Producers are refused, and moves may use the set-aside file.
+    exhausted  8 MiB free                Even a record may not fit, so all of that file is given up.
 
 [C701] A sixteenth of the usable space is a *step*. If that is less than a whole segment, the disk is
 *short*. A segment then holds one step, and every kind of work that frees space begins as soon as a
@@ -20,11 +31,13 @@ nearly all the headroom, of which rounds leave half unless they can finish their
 [C704] This rule changes only when work begins. What may be deleted does not depend on the free
 space, so a short disk overrides no retention, subscription or backup.
 
-[C705] Another program can take the headroom too. A short disk therefore keeps some space in a file,
-which is given up only for work that frees space.
+[C705] Another program can take the headroom too. A short disk therefore keeps some space in the
+*set-aside file*, which is given up only for work that frees space. Although its name on disk is
+``freeing-reserve``, it has nothing to do with the reserve: that holds back our own producers, and
+the file holds back other programs.
 
-[C785] That file grows with the logs, and goes when the disk is no longer short or the service stops.
-It stays on a nearly full disk, where the next start may need it in order to free space.
+[C785] The file grows with the logs, and goes when the disk is no longer short or the service stops.
+It stays on a tight disk, where the next start may need it in order to free space.
 
 [C740] A program that is still filling the disk would take that space as well. On a nearly exhausted
 disk, it is therefore given up only once the free space stands still, or after twenty seconds.
@@ -40,35 +53,43 @@ from typing import NamedTuple
 from woodpecker.core.space import Layout
 from woodpecker.lazy_dataclasses import dataclass
 
+# --- The states ---
 HEADROOM_BYTES = 128 << 20
 # All other sizes are multiples of the size of an archive's objects, which only tests change.
 OBJECT_BYTES = 32 << 20
 SEGMENT_OBJECTS = 8
+# Several kinds of work may each have a step waiting, and all of them must fit together.
 STEPS = 16
-LEAST_STEP_PARTS = 32  # of an object
+LEAST_STEP_PARTS = 32  # of an object, because tiny segments would cost more than they free
 TIGHT_OBJECTS = 4  # with less usable space, even costly ways to free it are worthwhile
+
+# --- Work on a short disk ---
 ROUND_PARTS = 32  # of the free space, because several rounds of several logs are written at once
-SLOWING_S = 4
+SLOWING_S = 4  # producers need this long to fill the usable space, so several looks see it coming
 # An object is rewritten for its dead bytes if a log has this many steps of them, and they are at
 # least this share of the object.
 DEAD_STEPS, LEAST_DEAD_SHARE = 4, 1 / 16
 TIGHT_DIRTY_RATIO = 0.1
+
+# --- Planning and measuring ---
 # Retained data should take at most the first share of a disk, and does not fit beyond the second.
 # The second leaves out what the file system keeps for itself.
 PLANNED_SHARE, FITTING_SHARE = 0.7, 0.8
 # A large disk is measured again before producers could make it short at this speed.
 FASTEST_BYTES_MS = 1 << 20
-LENT_MS = 10_000.0  # for how long the space of C705 stays free after it was needed
-# That space grows in parts, each as large as what records need. A copy begins only if several times
+SHORTEST_LOOK_MS, LONGEST_LOOK_MS = 250.0, 10_000.0
+
+# --- The set-aside file ---
+LENT_MS = 10_000.0  # for how long its space stays free after it was needed
+# It grows in parts, each as large as what records need. A copy begins only if several times
 # its size is free, so every stored byte counts many times.
 ASIDE_PARTS, ASIDE_PER_STORED_BYTE = 6, 16
 STILL_MS, STILL_LOOKS = 1_000.0, 20  # of C740
-SHORTEST_LOOK_MS, LONGEST_LOOK_MS = 250.0, 10_000.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskSpace:
-    """One measurement of a disk. ``aside_bytes`` are in the file of C705, and so are not free."""
+    """One measurement of a disk. ``aside_bytes`` are in the set-aside file, and so are not free."""
 
     total_bytes: int
     free_bytes: int
@@ -88,6 +109,7 @@ class Room:
     Attributes:
         step_bytes: the size of a segment, and how much may wait for each kind of work [C701].
         round_bytes: the most that one round copies.
+        is_short, is_tight, is_full: the states in the table above. Each implies those before it.
         rate_bytes_s: what the producers of one log may write, or 0 if there is no limit [C702].
         look_ms: when to measure again.
     """
@@ -181,7 +203,7 @@ def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:
     headroom_bytes = disk.headroom_bytes
     floor_bytes = min(headroom_bytes // 2, 8 * size_bytes)
     if kind is Copy.REWRITE:
-        floor_bytes = min(floor_bytes, _last_bytes(disk))
+        floor_bytes = min(floor_bytes, _for_records_bytes(disk))
     elif kind is Copy.JOIN:
         floor_bytes = headroom_bytes + size_bytes
     return not headroom_bytes or disk.free_bytes - size_bytes >= floor_bytes
@@ -190,7 +212,7 @@ def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:
 def may_begin_round(disk: DiskSpace, round_bytes: int, copy_bytes: int) -> bool:
     """Return whether a log may copy more, given the result of ``copying_bytes`` [C703]."""
     leaves_half = disk.free_bytes - round_bytes >= disk.headroom_bytes // 2
-    return leaves_half or disk.free_bytes - copy_bytes >= _last_bytes(disk)
+    return leaves_half or disk.free_bytes - copy_bytes >= _for_records_bytes(disk)
 
 
 def may_join(room: Room, size_bytes: int, partitions: int) -> bool:
@@ -223,7 +245,7 @@ def to_rewrite(
     """
     excess_bytes = sum(one.size_bytes - one.live_bytes for one in objects)
     excess_bytes -= DEAD_STEPS * room.step_bytes
-    fitting_bytes = disk.free_bytes - _last_bytes(disk) - deleting_bytes
+    fitting_bytes = disk.free_bytes - _for_records_bytes(disk) - deleting_bytes
     # Other logs may do the same at this moment, and producers need their part unless they wait.
     wanted_bytes = max(fitting_bytes // (2 if room.is_full else 8), DEAD_STEPS * room.step_bytes)
     wanted_bytes -= deleting_bytes
@@ -238,36 +260,37 @@ def to_rewrite(
 
 
 def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
-    """Return how much a short disk keeps in a file, where other programs cannot take it [C705].
+    """Return the size that the set-aside file should have on a short disk [C705].
 
     Args:
         stored_bytes: what the logs and their archives take of the disk [C785].
     """
-    spare_bytes = disk.free_bytes + disk.aside_bytes - 2 * _last_bytes(disk)
+    spare_bytes = disk.free_bytes + disk.aside_bytes - 2 * _for_records_bytes(disk)
+    # It never shrinks here, because its space is given up only for work that frees space.
     return max(min(_wanted_aside_bytes(disk, stored_bytes), spare_bytes), disk.aside_bytes)
 
 
 def keeps_aside_when_stopped(disk: DiskSpace, room: Room, stored_bytes: int) -> bool:
-    """Return whether that file outlasts a node that stops [C785]."""
+    """Return whether the set-aside file outlasts a node that stops [C785]."""
     # A larger file is for the larger logs of another worker.
     is_shared = disk.aside_bytes > _wanted_aside_bytes(disk, stored_bytes)
-    return room.is_tight and (stored_bytes >= _last_bytes(disk) or is_shared)
+    return room.is_tight and (stored_bytes >= _for_records_bytes(disk) or is_shared)
 
 
 def _wanted_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
-    part_bytes = max(_last_bytes(disk), 1)
+    part_bytes = max(_for_records_bytes(disk), 1)
     return part_bytes * min(1 + ASIDE_PER_STORED_BYTE * stored_bytes // part_bytes, ASIDE_PARTS)
 
 
 def lent_to_copies(disk: DiskSpace) -> DiskSpace:
-    """Return the disk as it is once that file has shrunk to the part that only records may have."""
-    kept_bytes = min(disk.aside_bytes, _last_bytes(disk))
+    """Return the disk as it is once the set-aside file has only the part that is for records."""
+    kept_bytes = min(disk.aside_bytes, _for_records_bytes(disk))
     free_bytes = disk.free_bytes + disk.aside_bytes - kept_bytes
     return replace(disk, free_bytes=free_bytes, aside_bytes=kept_bytes)
 
 
 def may_lend(disk: DiskSpace, before: DiskSpace | None) -> bool:
-    """Return whether that file may shrink now, given the disk of ``STILL_MS`` ago [C740]."""
+    """Return whether the set-aside file may shrink now, given the disk of ``STILL_MS`` ago [C740]."""
     if disk.free_bytes >= disk.headroom_bytes // 2:
         return True
     # The service's own heartbeats take a little all the time.
@@ -277,7 +300,7 @@ def may_lend(disk: DiskSpace, before: DiskSpace | None) -> bool:
 
 def is_exhausted(disk: DiskSpace) -> bool:
     """Return whether even a record, a checkpoint or a new segment may find no room."""
-    return disk.free_bytes < _last_bytes(disk)
+    return disk.free_bytes < _for_records_bytes(disk)
 
 
 def limits_fit(limit_bytes: int, capacity_bytes: int) -> bool:
@@ -285,6 +308,6 @@ def limits_fit(limit_bytes: int, capacity_bytes: int) -> bool:
     return limit_bytes <= FITTING_SHARE * capacity_bytes
 
 
-def _last_bytes(disk: DiskSpace) -> int:
+def _for_records_bytes(disk: DiskSpace) -> int:
     """Return the part of the headroom that only records, checkpoints and new segments may use."""
     return disk.headroom_bytes // 16
