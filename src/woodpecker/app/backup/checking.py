@@ -1,9 +1,15 @@
-"""Checks the objects of pchannels against the checksums that the service has stored for them [C244]."""
+"""Checks the objects of pchannels against the checksums that the service has stored for them [C244].
+
+An object of the archive holds the slices of many channels, and only a fold knows where each begins
+and what its checksum is. So the folds are added first, and an object is then checked slice by slice
+as its bytes pass, which also lets an error name the damaged channel.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
+from typing import NamedTuple
 
 from woodpecker.client.large_objects import LARGE_BYTES, Check, Checks
 from woodpecker.streaming.codec.forks import decode_fork
@@ -15,6 +21,14 @@ from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_slic
 from woodpecker.streaming.node.upkeep import forks
 
 
+class _ListedSlice(NamedTuple):
+    """A slice, with the part of it that its channel still needs. Damage elsewhere loses nothing."""
+
+    channel: str
+    kept: Kept
+    of: Slice
+
+
 class ObjectChecks:
     """Knows the slices in each object of the archives. A child's slices may be in its ancestors'.
 
@@ -23,8 +37,8 @@ class ObjectChecks:
     """
 
     def __init__(self) -> None:
-        # By pchannel and by the name of the object. A later fold's row replaces an earlier one's.
-        self._slices = defaultdict[str, dict[str, list[tuple[str, Kept, Slice]]]](dict)
+        # By the pchannel that stores the object, and then by the object's name.
+        self._slices = defaultdict[str, dict[str, list[_ListedSlice]]](dict)
 
     def add(self, pchannel: str, fold: Fold) -> None:
         """Note the slices that a log lists."""
@@ -35,13 +49,14 @@ class ObjectChecks:
             for one in archive.slices:
                 stored = fold.archive_objects[one.token]
                 objects = self._slices[stored.stored_in or pchannel]
-                objects.setdefault(name_of(stored), []).append((channel, kept, one))
+                objects.setdefault(name_of(stored), []).append(_ListedSlice(channel, kept, one))
 
     def of(self, pchannel: str, name: str) -> Checks:
         """Return the checks for an object of a pchannel's log."""
         where = f"log {log_of(pchannel)!r} object {name}"
         if name.startswith(forks.PREFIX):
             return {0: partial(_checking_fork, where)}
+        # If several folds list a slice, the key leaves only the check of the one added last.
         return {
             one.at: partial(checking_slice, one, kept, f"channel {channel!r} is damaged in {where}")
             for channel, kept, one in self._slices[pchannel].get(name, ())
@@ -49,4 +64,5 @@ class ObjectChecks:
 
 
 def _checking_fork(where: str) -> Check:
+    """Ask for the whole object, which is small. Decoding it raises Corrupt if it is damaged."""
     decode_fork((yield LARGE_BYTES), where=where)

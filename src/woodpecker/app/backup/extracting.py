@@ -1,5 +1,9 @@
 """Reads one topic out of a backup: its records, the folds of its logs, and its messages.
 
+A partition's older messages are in slices (``BackedUpService.slices``). The newer ones were still in
+its log, among those of other channels (``BackedUpService.rest``). They are returned as entries of
+slices too, because the restored channel gets an empty log.
+
 ``streaming/core/backup/extracting.py`` has the rules.
 """
 
@@ -8,6 +12,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Container, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
+from typing import NamedTuple
 
 from woodpecker.app.backup.records import all_of, layout_of, one_of
 from woodpecker.app.backup.sources import Source
@@ -117,6 +122,14 @@ def partitions_in(
     return [channels[one] for one in names]
 
 
+class LogRange(NamedTuple):
+    """The seqs to read from one log. After a split, the older ones are in the log's ancestors."""
+
+    log: StoredLog
+    begin: int
+    end: int
+
+
 class BackedUpService:
     """The streaming service in a backup. It folds each log when that is first needed."""
 
@@ -201,9 +214,10 @@ class BackedUpService:
         fold = await self.fold(pchannel)
         wanted = min(read_low(fold, vcid, fold.next_seq) for vcid in vcids)
         ranges, end = [], fold.next_seq
+        # Go back from child to parent, until the wanted seq is reached or a trim has left a gap.
         for split in (*ancestry(self._layout, pchannel), None):
             log = await self._log(pchannel)
-            ranges.append((log, max(wanted, log.earliest), end))
+            ranges.append(LogRange(log, max(wanted, log.earliest), end))
             if split is None or wanted >= split.seq or log.earliest > split.seq:
                 break
             pchannel, end = split.cession.parent, split.seq
@@ -232,10 +246,11 @@ class Rest:
         self,
         fold: Fold,
         vcids: Sequence[int],
-        ranges: Sequence[tuple[StoredLog, int, int]],
+        ranges: Sequence[LogRange],
         decided: Container[Txn],
     ) -> None:
-        self.begin = min(ranges[0][1:])
+        oldest = ranges[0]
+        self.begin = min(oldest.begin, oldest.end)
         self.offsets = {vcid: fold.archives.of(vcid).end_offset for vcid in vcids}
         self._fold = fold
         self._ranges = ranges
@@ -264,11 +279,13 @@ class Rest:
     def _entry(self, vcid: int, batch: LogBatch) -> Entry | None:
         fold, meta = self._fold, batch.meta
         body, offset = meta.column.body, meta.column.offset
+        # This comes before any return, because a commit needs the batches that yield no entry.
         transaction = self._note(batch)
         is_counted = offset >= 0 or not 0 <= fold.counted_from <= meta.seq
         if not (is_counted and (count := delivered(body, meta.count))):
             return None
         offset = self.offsets[vcid] if offset < 0 else offset
+        # Batches that are left out below keep their offsets, so the others are not renumbered.
         self.offsets[vcid] = offset + count
         if meta.end <= fold.passed(vcid):
             return None

@@ -4,6 +4,14 @@
 falls gradually to just below the speed of copying, and rises again as the debt is paid. Only the
 heaviest topics are held to it.
 
+The *debt* is what is due for copying. ``step`` moves a log between these states:
+
+    state      while                                    the limit
+    free       the debt is small, or shrinks            none
+    losing     it is large and does not shrink          none for ``BURST_MS``, so bursts pass
+    repaying   that has lasted, and much debt is left   falls to just below the speed of copying
+    probing    little debt is left                      rises, and goes once it delays nobody
+
 The size of the debt never matters beyond that, so an old backlog only has to shrink. What waits for
 an open transaction is not due, and so is no debt.
 
@@ -63,6 +71,7 @@ class Slowing:
     Attributes:
         limit_bytes_s: what its producers may write together, or 0 if there is no limit.
         losing_ms: for how long copying has failed to gain on them since the debt became large.
+        unfelt_ms: for how long nobody has been delayed and copying has not been losing.
     """
 
     limit_bytes_s: int = 0
@@ -83,20 +92,18 @@ def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
         return Slowing()
     written = _average(state.written_bytes_s, seen.written_bytes, seen.passed_ms)
     copied = _average(state.copied_bytes_s, seen.copied_bytes, seen.passed_ms)
+    # This is 0 without debt, and 1 for any large debt.
     fullness = min(seen.debt_bytes / (LARGE_DEBT_OBJECTS * settings.archive_object_bytes), 1.0)
     if seen.merged_bytes is not None and fullness < 1:
         copied, fullness = _average(state.copied_bytes_s, seen.merged_bytes, seen.passed_ms), 1.0
+    # The average lags, and would blame producers that have already slowed down.
     newest = seen.written_bytes * 1000 / seen.passed_ms
     is_losing = fullness == 1 and min(written, newest) > REPAYING * copied
     losing_ms = state.losing_ms + seen.passed_ms * is_losing if fullness == 1 else 0.0
     unfelt_ms = 0.0 if seen.has_delayed or is_losing else state.unfelt_ms + seen.passed_ms
     limit = 0.0
     if (state.limit_bytes_s or losing_ms > BURST_MS) and unfelt_ms < UNFELT_MS:
-        factor = PROBING - fullness * (PROBING - REPAYING)
-        # With little debt, copying is slow only because little is due.
-        wanted = factor * (max(written, copied) if factor > 1 else copied)
-        before = state.limit_bytes_s or written
-        limit = max(wanted, before if factor > 1 else before * FALL, LEAST_LOG_BYTES_S)
+        limit = _next_limit(state.limit_bytes_s or written, written, copied, fullness)
     return Slowing(
         limit_bytes_s=int(limit),
         written_bytes_s=written,
@@ -104,6 +111,16 @@ def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
         losing_ms=losing_ms,
         unfelt_ms=unfelt_ms,
     )
+
+
+def _next_limit(before: float, written: float, copied: float, fullness: float) -> float:
+    """Return the limit that follows ``before``. All rates are in bytes a second."""
+    factor = PROBING - fullness * (PROBING - REPAYING)
+    if factor > 1:
+        # With little debt, copying is slow only because little is due, so the limit never falls.
+        return max(factor * max(written, copied), before, LEAST_LOG_BYTES_S)
+    # Falling gradually keeps one slow round from cutting the producers' rate at once.
+    return max(factor * copied, before * FALL, LEAST_LOG_BYTES_S)
 
 
 def _average(bytes_s: float, new_bytes: int, passed_ms: float) -> float:
@@ -119,6 +136,7 @@ def topic_limit(limit_bytes_s: int, rates: Iterable[float], delayed: int) -> int
         rates: those of the topics that were not delayed.
         delayed: the number of the others, which would write more if they could.
     """
+    # This is max-min fairness. A delayed topic's rate shows only its limit, not what it wants.
     wanted = [*sorted(rates), *[math.inf] * delayed]
     left, count = float(limit_bytes_s), max(len(wanted), 1)
     for rate in wanted[:-1]:

@@ -1,5 +1,10 @@
 """What a restore takes from the folds of a backup for one channel, and the fold of its new log.
 
+A channel shares its log with others, so it cannot be restored by copying that log. It gets a new,
+empty log instead, whose first fold is built here rather than by replaying records: ``fold_after``
+starts it, and ``add_partition`` and ``add_messages`` fill in each partition. In those two,
+``source`` and ``old`` are the fold and the vcid in the backup, and ``fold`` and ``vcid`` the new ones.
+
 [C248] All messages of such a channel are in slices, with the offsets, positions and times that they
 had. The new log begins after the last seq of every log that they came from, so the positions of
 subscriptions stay valid. Only committed messages are copied.
@@ -44,13 +49,16 @@ def is_committed(fold: Fold, vcid: int, batch: TxnRecords, decided: Container[Tx
     if (vcid, *txn) in fold.aborted_txns:
         return False
     found = fold.open_txns.of(vcid, batch.producer)
-    return found is None or found.number != batch.number or txn in decided
+    has_ended = found is None or found.number != batch.number
+    # The backup may have been taken between the coordinator's decision and this log's marker.
+    return has_ended or txn in decided
 
 
 def offsets_of_groups(
     fold: Fold, vcids: Container[int], decided: Container[Txn], *, is_mirror: bool
 ) -> Iterator[tuple[str, dict[int, Committed]]]:
     """Yield the groups of a log that have offsets in these partitions, with those offsets."""
+    # Closing a transaction removes its offsets, and the backup's fold must stay as it is.
     pending = fold.pending_offsets.copy()
     for name in sorted({*fold.groups, *pending}):
         offsets = dict(fold.groups[name].offsets) if name in fold.groups else {}
@@ -70,6 +78,7 @@ def empty_fold(*, seq: int, tick: int, term: int, level: int) -> Fold:
     fold = Fold(
         next_seq=seq, last_tick=tick, limit=tick + 1, term=term, features=level, is_closed=True
     )
+    # No record will ever switch these features on in the new log, so they hold from its start.
     fold.counted_from = 0 if level >= COUNTING else -1
     fold.subscriptions.subscriptions_from = 0 if level >= SUBSCRIPTIONS_IN_LOG else -1
     return fold
@@ -148,14 +157,18 @@ def add_messages(
         fold.vchannels.trim(vcid, begin)
         start = slices[0].first_offset if slices else offsets.next
         offsets = structs.replace(offsets, start=max(offsets.start, start))
-    if (
-        old in source.starts
-        and fold.vchannels[vcid].trim_before == source.vchannels[old].trim_before
-    ):
+    # A stored start belongs to one trim, and is outdated if the channel was trimmed further above.
+    has_same_trim = fold.vchannels[vcid].trim_before == source.vchannels[old].trim_before
+    if old in source.starts and has_same_trim:
         fold.starts[vcid] = source.starts[old]
     fold.offsets[vcid] = offsets
     fold.archive_objects.add_slices(slices, objects, fold.last_tick)
-    fold.archives.extend(Extension(vcid, 0, seq, offsets.next, seq, tuple(slices)))
+    # The archive reaches the new log's first seq, so no reader looks for older messages in that log.
+    everything = Extension(
+        vcid, from_seq=0, end_seq=seq, end_offset=offsets.next, low=seq, slices=tuple(slices)
+    )
+    fold.archives.extend(everything)
+    # Compaction continues where it was, and still knows which tombstones it has removed.
     before = source.archives.of(old)
     fold.archives[vcid] = structs.replace(
         fold.archives[vcid], clean_offset=before.clean_offset, tombstones_end=before.tombstones_end

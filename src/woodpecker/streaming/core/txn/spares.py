@@ -1,5 +1,14 @@
 """Lets a busy producer register its participants with one write for each transaction.
 
+A participant is a partition or a group that a transaction writes to, and the coordinator must store
+it before the first write. Kafka's clients add participants as they come to them, and each addition
+would wait for a write to the log. But a producer mostly uses the same ones again, so they are
+stored in advance. If one transaction has used A and B, the next one goes like this:
+
+    request   record written   unclaimed spares
+    add A     A and B          B
+    add B     none             none
+
 - [C340] After a commit, the record that opens the same producer's next transaction also lists the
   participants that it used recently. These *spares* are stored like all others. An abort leaves
   none, because a write that was given up could join the next transaction through a spare.
@@ -28,6 +37,7 @@ from woodpecker.streaming.core.txn.records import Participant, TxnAdd, in_parts
 
 SPARES_MAX = 256
 # A successor must reach the log of every spare, so it should not depend on logs long out of use.
+# A transaction's number is the time of its start, so the difference of two numbers is an age.
 KEPT_US = 60_000_000
 
 
@@ -79,16 +89,26 @@ def add(
     if row is None or isinstance(decision, Refusal):
         return decision, spares
     left = _unclaimed(spares, participants)
+    # The spares of an open transaction are stored already, so ``decision`` leaves them out.
     if row.phase is Phase.OPEN or not left:
         return decision, left
-    # All must fit into the record that opens the transaction, so that spares cost no other one.
+    return _open_with_spares(who, participants, left) or (decision, ())
+
+
+def _open_with_spares(
+    who: Holder, participants: Sequence[Participant], spares: Spares
+) -> tuple[Decision, Spares] | None:
+    """Return the record that opens a transaction and the spares in it, or None if none fits.
+
+    Spares exist to save writes, so those that would need a second record are dropped.
+    """
     wanted = list({one.key: one for one in participants}.values())
-    listed = [*wanted, *(one.participant for one in left[:SPARES_MAX])]
+    listed = [*wanted, *(one.participant for one in spares[:SPARES_MAX])]
     first = next(in_parts(listed, coordinator.size_of))
     if not wanted or len(first) <= len(wanted):
-        return decision, ()
+        return None
     record = TxnAdd(transactional_id=who.transactional_id, participants=first)
-    return (record,), left[: len(first) - len(wanted)]
+    return (record,), spares[: len(first) - len(wanted)]
 
 
 def verify(
@@ -99,9 +119,11 @@ def verify(
     A channel that has replaced an added one of the same name is added here. If it is a spare, it
     must be claimed, or it would get no marker.
     """
+    # The producer has not added the unclaimed spares, so they must not make a write valid.
     decision = coordinator.verify_write(row and without(row, spares), who, participants)
     if isinstance(decision, Refusal) or not decision:
         return decision, spares
+    # A channel was replaced. The whole row decides what to store, because it may list the new one.
     return coordinator.verify_write(row, who, participants), _unclaimed(spares, participants)
 
 

@@ -1,5 +1,9 @@
 """Slows the heaviest topics of a log whose copying cannot keep up, or whose disk is short.
 
+Otherwise the uncopied part of the log would grow without bound, or the disk would fill. Each cause
+gives the whole log a limit, and the lower one is divided among its topics. Light topics keep what
+they write, so that one flood does not slow its neighbours.
+
 ``streaming/core/archive/slowing.py`` and ``core/disk_space.py`` have the rules.
 """
 
@@ -52,10 +56,12 @@ class SlowedTopics:
         self._looked_ms, self._copied_bytes = now_ms, figures.copied_bytes
         self._state = slowing.step(self._state, seen, leader.settings)
         before = self._accounts
+        # A limit of 0 means that there is none.
         disk_limit = leader.disk.room.rate_bytes_s if leader.settings.slow_producers else 0
         limit = min(filter(None, (self._state.limit_bytes_s, disk_limit)), default=0)
         figures.slowed_by_disk = limit == disk_limit > 0
         self._accounts = self._divide_limit(limit, seen.passed_ms) if limit else {}
+        # Accounts are changed in place, so the leader only has to learn which topics have one.
         if self._accounts.keys() != before.keys():
             leader.slow_topics(self._accounts)
         self._report(self._delayed_since(now_ms - SLOWED_FOR_MS))
@@ -76,10 +82,13 @@ class SlowedTopics:
         waiting = self._delayed_since(self._looked_ms - WAITING_FOR_MS)
         others = (rate for topic, rate in rates.items() if topic not in waiting)
         quota = Quota(bytes_s=slowing.topic_limit(limit_bytes_s, others, len(waiting)))
+        # A topic at half its part could exceed it before the next look.
         heavy = {topic for topic, rate in rates.items() if 2 * rate > quota.bytes_s}
         accounts = {}
+        # A delayed producer may send nothing for a while, and must not lose its limit for that.
         for topic in sorted(heavy | self._delayed_since(self._looked_ms - SLOWED_FOR_MS)):
             one = self._accounts.get(topic) or Account(f"{topic} in {leader.name}", quota, topic)
+            # What was spare under the old quota may not be under the new one.
             one.quota, one.spare_bytes = quota, 0
             accounts[topic] = one
         return accounts
