@@ -498,7 +498,7 @@ class Event(Name):
         "node_lost_records",
         "warning",
         ("node", "reason"),
-        "a LogStore node may have forgotten records: it goes on as a new incarnation",
+        "a LogStore node may have forgotten records: it continues as a new incarnation",
     )
 
 

@@ -81,7 +81,7 @@ async def plan_log(
         text = f"log {old.name!r} may have more entries in {unreached}"
         if not accept_loss:
             raise Unavailable(
-                f"{text}. Make that available, or go on without it with --accept-loss"
+                f"{text}. Make that available, or continue without it with --accept-loss"
             )
         plan.given_up.append(text)
     for missing in (await _find_start(env, plan, found), await _lost_end(env, plan, found)):

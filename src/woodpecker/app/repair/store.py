@@ -45,7 +45,7 @@ from woodpecker.runtime.retry import with_retries
 TRIES = 4
 UNKNOWN = (
     (
-        "later changes of users, rights and quotas. Removed users, keys and rights may be back, and new "
+        "later changes of users, grants and quotas. Removed users, keys and grants may be back, and new "
         "ones are gone, so check them before clients connect"
     ),
     "options that version 0.4.0 or older changed, or that were changed while the bucket was down",

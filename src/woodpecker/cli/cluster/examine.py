@@ -139,7 +139,7 @@ async def _examine_nodes(session: Session, found: Findings) -> None:
         took_ms = runtime.monotonic_ms() - before_ms
         node = link.welcome
         zone = f", zone {node.zone}" if node.zone else ""
-        found.add(address, ok=True, detail=f"node {node.node}{zone}, hello in {took_ms:.1f} ms")
+        found.add(address, ok=True, detail=f"node {node.node}{zone}, connected in {took_ms:.1f} ms")
         answers += 1
     await transport.close()
     found.add("nodes", ok=answers > 0, detail=f"{answers} of the given nodes respond")

@@ -31,7 +31,7 @@ def repair(
     accept_loss: Annotated[
         bool,
         typer.Option(
-            "--accept-loss", help="Go on without the data and journals that cannot be found."
+            "--accept-loss", help="Continue without the data and journals that cannot be found."
         ),
     ] = False,
     new_metadata: Annotated[
