@@ -37,6 +37,7 @@ from tests.combinations.day.covering import covering_set
 from tests.combinations.day.expiry import Expiring
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.memory import SmallBudget
+from tests.combinations.day.merged_calls import MergedCalls
 from tests.combinations.day.replicas import Replicated
 from tests.combinations.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.combinations.day.splits import Rebalanced
@@ -74,6 +75,7 @@ CHOICES = {
     "memory": {"ample": Feature, "small_budget": SmallBudget},
     "process": {"idle": Feature, "full": FullProcess},
     "state": {"no_replicas": Feature, "replicas": Replicated},
+    "calls": {"few": Feature, "merged": MergedCalls},
 }
 
 # Pairs that cannot exist.
@@ -116,7 +118,7 @@ STAND_INS = {
 }
 
 # It is given, so that a new value cannot leave CI with an easier case.
-IN_CI = "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas"
+IN_CI = "asyncio-compacted_partitions-secret-three-quorum-place-split-ample-full-replicas-merged"
 CASES = covering_set(CHOICES, IMPOSSIBLE, [dict(zip(CHOICES, IN_CI.split("-"), strict=True))])
 
 

@@ -11,7 +11,8 @@ deleted and brought back from a backup, and every third seed splits logs (``spli
 fifth one backs up beside a relay between logs, and checks that the backup is one moment
 (``backups.py``). In every seventh, the channel has another mode than its cluster. Two seeds in nine
 run Iceberg sinks on a table in memory, which is also rolled back and loses its snapshots
-(``sinking.py``).
+(``sinking.py``). In a third of the seeds, a producer makes so many calls at once that they share
+batches (``flooding.py``).
 
 The deep tier runs 14 new seeds, and ``--minutes 20 --first 1000`` searches for longer. A failure is
 shrunk to a few steps, and printed as the command that replays them. To extend the test:

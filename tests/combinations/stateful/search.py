@@ -17,6 +17,7 @@ from tests.combinations.stateful.administration import Protect, Wait, with_singl
 from tests.combinations.stateful.backups import with_busy_backup
 from tests.combinations.stateful.chaining import with_chains
 from tests.combinations.stateful.cluster import without_threads_and_sockets
+from tests.combinations.stateful.flooding import usual_credit_of, with_flood
 from tests.combinations.stateful.mirroring import with_mirror
 from tests.combinations.stateful.reading import READERS, Read
 from tests.combinations.stateful.reference import Disagreement
@@ -56,7 +57,8 @@ def draw(seed, *, new_features=True, sinks=True):
     fifth one makes a backup under load, chains transactions or protects the channel. Every seventh
     one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory,
     and three in thirteen have full processes. All that is left out if ``new_features`` is false.
-    With ``sinks``, two seeds in nine fill an Iceberg table, and two others have replicas.
+    With ``sinks``, two seeds in nine fill an Iceberg table, and two others have replicas. Every
+    third one then also has a flood of calls.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -104,7 +106,8 @@ def draw(seed, *, new_features=True, sinks=True):
         fixed["is_full"] = True
     if new_features and seed % 13 == 12:
         fixed |= {"short_disk": True, "eager_archive": True}
-    return [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
+    steps = [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
+    return with_flood(steps, rng) if sinks and seed // 2 % 3 == 2 else steps
 
 
 def run(steps, coverage=None):
@@ -121,6 +124,7 @@ def run(steps, coverage=None):
         tempfile.TemporaryDirectory() as directory,
         simulated_loop() as loop,
         without_threads_and_sockets(loop),
+        usual_credit_of(steps[0]),
     ):
         trial = Trial(Path(directory), Counter() if coverage is None else coverage)
         try:

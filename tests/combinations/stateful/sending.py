@@ -23,11 +23,11 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.internal.kafka_sim.client import Failed
 
 
-def _messages(entries):
+def messages_of(entries):
     return [wp.Message(one.value, key=one.key) for one in entries]
 
 
-def _writes(run):
+def writes(run):
     """Mark a step that a mirror must refuse."""
 
     async def checked(step, trial):
@@ -63,7 +63,7 @@ class Send(Step):
     count: int = one_of(1, 3, 6)
     keys: str = one_of("a", "ab", "bcd", "")
 
-    @_writes
+    @writes
     async def run(self, trial):
         partition = trial.reference.partition(self.partition)
         entries = trial.new_entries(self.count, self.keys)
@@ -73,7 +73,7 @@ class Send(Step):
             entries = [Entry(key=key.encode(), sent_s=trial.now_s) for key in self.keys]
         async with (await trial.handle_of(partition)).producer() as producer:
             if self.how == "ephemeral":
-                await producer.send_many(_messages(entries), ephemeral=True)
+                await producer.send_many(messages_of(entries), ephemeral=True)
                 return
             for entry, position in zip(entries, await self._send(producer, entries), strict=True):
                 entry.position = position
@@ -82,12 +82,12 @@ class Send(Step):
     async def _send(self, producer, entries):
         match self.how:
             case "send_many":
-                return await producer.send_many(_messages(entries))
+                return await producer.send_many(messages_of(entries))
             case "submit":
-                return await asyncio.gather(*map(producer.submit, _messages(entries)))
+                return await asyncio.gather(*map(producer.submit, messages_of(entries)))
             case "delete":
                 return [await producer.delete(one.key) for one in entries]
-        return [await producer.send(one) for one in _messages(entries)]
+        return [await producer.send(one) for one in messages_of(entries)]
 
 
 class SendByKey(Step):
@@ -95,7 +95,7 @@ class SendByKey(Step):
 
     keys: str = one_of("a", "abcd")
 
-    @_writes
+    @writes
     async def run(self, trial):
         trial.producer = trial.producer or await trial.old_handle.producer().open()
         partitions = trial.reference.partitions
@@ -117,11 +117,11 @@ class SendToNeighbour(Step):
         neighbour = await trial.client.open_channel(NEIGHBOUR)
         for number in range(neighbour.partitions):
             async with neighbour.partition(number).producer() as producer:
-                await producer.send_many(_messages(trial.new_entries(4, "a")))
+                await producer.send_many(messages_of(trial.new_entries(4, "a")))
 
 
 class Broadcast(Step):
-    @_writes
+    @writes
     async def run(self, trial):
         (sent,) = trial.new_entries(1, "")
         key, is_barrier = f"at-{len(trial.moments)}", len(trial.moments) % 3 > 0
@@ -140,7 +140,7 @@ class Produce(Step):
     count: int = one_of(1, 3, 6)
     keys: str = one_of("a", "ab", "bcd", "")
 
-    @_writes
+    @writes
     async def run(self, trial):
         await produce(trial, self.partition, trial.new_entries(self.count, self.keys))
 
@@ -161,7 +161,7 @@ class KafkaTransaction(Step):
     count: int = one_of(1, 3, 0)
     then: str = one_of("commit", "abort", "stay open")
 
-    @_writes
+    @writes
     async def run(self, trial):
         entries = trial.new_entries(self.count, "ab")
         for entry in entries:
@@ -201,7 +201,7 @@ class Transaction(Step):
     count: int = one_of(1, 3)
     then: str = one_of("commit", "abort", "stay open")
 
-    @_writes
+    @writes
     async def run(self, trial):
         if trial.transaction is None:
             partition = trial.reference.partition(self.partition)
@@ -217,7 +217,7 @@ class Transaction(Step):
     async def _continue(self, trial, transaction):
         entries = trial.new_entries(self.count, "ab")
         transaction.entries += entries
-        await transaction.native.send_many(_messages(entries))
+        await transaction.native.send_many(messages_of(entries))
         if self.then == "stay open":
             trial.transaction = transaction
             return

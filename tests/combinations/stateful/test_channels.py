@@ -300,6 +300,21 @@ def test_a_channel_keeps_its_state_while_a_short_disk_hurries_its_freeing(monkey
     assert hurried
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("credit_bytes", [0, 8_000])
+def test_merged_calls_keep_their_places_through_changes(credit_bytes):
+    steps = (
+        f"Setup(members=2, eager_archive=True, {credit_bytes=}); Flood(during='crash'); "
+        "Take(); Trim(keep=4); Read(); Flood(how='send_many', during='move'); Wait(); "
+        "DeleteRecords(keep=4); Restore(); Trim(keep=2); Poll(); Read(); Read(reader='lags')"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["merged calls"]
+    assert coverage["merged batches sent again"]
+    assert coverage["wide credits"] or not credit_bytes
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

@@ -54,6 +54,8 @@ class Setup(Step):
     is_full: bool = False
     # Whether the store seems to be on a disk that is nearly full. This needs ``eager_archive``.
     short_disk: bool = False
+    # The credit that every Produce stream begins with, or 0 for the usual one.
+    credit_bytes: int = 0
 
     async def run(self, trial):
         trial.setup = self
