@@ -16,6 +16,7 @@ PINS ?= -c constraints-dev.txt --no-compile
 KILLS ?= 500
 MINUTES ?= 20
 ARGS ?=
+TIMES =
 # Many images set this. Each process that a test starts would then compile Woodpecker again.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -30,7 +31,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
-.PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short
+.PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short test-times
 .PHONY: servers installed sim hunt kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
@@ -38,7 +39,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 help:
 	@echo 'Start with these. The times are for two cores, once the first run has installed the tools.'
 	@echo '  make demo       under 1 min   write a real data set, kill the writer, take over, verify every byte'
-	@echo '  make test       2 to 4 min    run the fast tests, which need nothing but pip (ARGS=PATH runs some)'
+	@echo '  make test       2 min         run the fast tests, which need nothing but pip (ARGS=PATH runs some)'
 	@echo '  make format     seconds       format the code, and fix what the linter can'
 	@echo '  make check      minutes       check style, types and imports, and test the architecture and the manual'
 	@echo '  make test-long  under 45 min  run the integration, deep and kill tests, as CI does (after make servers)'
@@ -48,7 +49,7 @@ help:
 	@echo '  make demo-channels     send the same data set through a channel, and kill the server twice'
 	@echo '  make servers           install Go and the servers that tests start (needs micromamba and npm)'
 	@echo '  make test-integration  run the tests with processes, real servers, Kafka clients and a browser'
-	@echo '  make test-deep         run the model checks, the simulator tests and the long variants of fast tests'
+	@echo '  make test-deep         run the model checks, the simulator tests and the tests that are too long for make test'
 	@echo '  make kill-short        run the tests that kill, pause and disconnect real processes'
 	@echo '  make sim               run the four fault simulators with the seeds of CI'
 	@echo '  make counts            fail if a small request costs 15% more bytecodes than when last measured'
@@ -65,6 +66,7 @@ help:
 	@echo '  make reference         regenerate docs/reference/python.md after a change of a public signature or docstring'
 	@echo '  make manifests         regenerate deploy/kubernetes after a change of the Helm chart (needs make servers)'
 	@echo '  make screenshots       retake the console screenshots in README.md (needs Chromium, takes two minutes)'
+	@echo '  make test-times        record which tests are too long for make test (tests/cpu_times.txt)'
 	@echo '  make clean             remove $(VENV) and caches'
 
 demo: $(DEMO)
@@ -83,8 +85,14 @@ HUNG = --max-worker-restart=0 -o faulthandler_exit_on_timeout=true -o faulthandl
 PATIENT = --timeout 600 $(HUNG)1900
 PYTEST = $(BIN)/python -m pytest --durations=10
 
+# Each worker collects all tests, which takes about 15 s of CPU time. JOBS=8 suits a larger machine.
+test test-times: JOBS = 2
+
 test: $(TESTS)
-	@$(PYTEST) --tier fast -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
+	@$(PYTEST) --tier fast $(TIMES) -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
+
+test-times: $(TESTS)
+	@$(PYTEST) --record-times -n $(JOBS) --dist worksteal $(HUNG)360
 
 # The tests of a file share their servers, so a file stays with one worker.
 test-integration: $(DEV)
@@ -116,7 +124,7 @@ test-all: test test-integration test-deep sim kill-short test-slow
 # wheel fails here, although this machine might be able to compile it.
 test-newest:
 	@rm -rf .cache/newest
-	@$(MAKE) --no-print-directory test VENV=.cache/newest PINS='--only-binary :all:'
+	@$(MAKE) --no-print-directory test TIMES=--ignore-times VENV=.cache/newest PINS='--only-binary :all:'
 
 # These tests depend most on the versions of Python and of the libraries. Their long tests are in the
 # deep tier, whose search would also import uvloop's folder.

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 pytest_plugins = [
     "tests.garbage",
     "tests.seeds",
+    "tests.cpu_times",
     "tests.tiers",
     "tests.release",
     "tests.hunt",

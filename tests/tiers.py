@@ -4,6 +4,9 @@ CI runs every tier but the slow one, which is the release suite.
 
 A test's folder sets its tier. A marker moves it to a later one, never to an earlier one, so a run
 imports only the folders of its tier, and those files of earlier tiers that name its marker.
+
+The fast tests that ``cpu_times.txt`` lists, and those of the architecture, are postponed to the deep
+tier. A run of the fast tier still includes them if it names paths, or has ``--ignore-times``.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
+from tests import cpu_times
 
 ROOT = Path(__file__).parent
 T = TypeVar("T")
@@ -43,6 +47,9 @@ FOLDERS = {
     "simulation": "deep",
     "faults": "kill",
 }
+
+# These tests read all the source, and ``make check`` runs them too.
+POSTPONED_FOLDER = "tests/architecture/"
 
 # These folders run whole clusters under load, and come first, in this order. See ``scheduling.py``.
 HEAVIEST = ["faults", "combinations", "kafka"]
@@ -86,12 +93,29 @@ def tiers_in(file: Path) -> set[str]:
     text = file.read_text(encoding="utf-8").replace("seeds(", "mark.deep")
     for sign in ("in_ci(", ", slow="):
         text = text.replace(sign, "mark.slow")
-    return {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
+    tiers = {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
+    name = file.relative_to(ROOT.parent).as_posix() if file.is_relative_to(ROOT) else ""
+    if name.startswith(POSTPONED_FOLDER) or name in cpu_times.recorded():
+        tiers.add("deep")
+    return tiers
 
 
 def tier_of(item: pytest.Item) -> str:
     marked = (marker.name for marker in item.iter_markers() if marker.name in TIERS)
     return max([tier_of_path(item.path), *marked], key=TIERS.index)
+
+
+def is_postponed(item: pytest.Item) -> bool:
+    if tier_of(item) != "fast" or item.get_closest_marker("smoke"):
+        return False
+    file, function = cpu_times.split(item.nodeid)
+    return file.startswith(POSTPONED_FOLDER) or function in cpu_times.recorded().get(file, ())
+
+
+def is_imported(path: Path, chosen: list[str]) -> bool:
+    if TIERS.index(tier_of_path(path)) > max(map(TIERS.index, chosen)):
+        return False
+    return not (path.match("test_*.py") and tiers_in(path).isdisjoint(chosen))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -108,12 +132,7 @@ def _chosen(config: pytest.Config) -> list[str]:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    chosen = _chosen(config)
-    if TIERS.index(tier_of_path(collection_path)) > max(map(TIERS.index, chosen)):
-        return True
-    if collection_path.match("test_*.py") and tiers_in(collection_path).isdisjoint(chosen):
-        return True
-    return None
+    return None if is_imported(collection_path, _chosen(config)) else True
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -135,8 +154,11 @@ def pytest_collection(session: pytest.Session) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     chosen, selected, others = _chosen(config), [], []
+    wants_all = config.getoption("file_or_dir") or config.getoption("--ignore-times")
     for item in items:
         tier = tier_of(item)
+        if is_postponed(item) and not (wants_all and "fast" in chosen):
+            tier = "deep"
         # If a marker comes from another file, its own tier will not find the test, so it runs here.
         runs = tier in chosen or tier not in tiers_in(item.path)
         (selected if runs else others).append(item)
