@@ -7,22 +7,65 @@ since the suite began. To resume on another machine, commit the journal.
 Paths and ``-k`` choose a part. A run with several workers is a part too, because it leaves out the
 tests that are marked ``alone``. Once a run without such a choice has passed, it replaces the journal
 with ``last_release_run.txt``. A skipped test has not passed.
+
+Unless it names paths, a run leaves the tests of benchmarks to the hunt, and takes one third of the
+cases in ``ROTATING``. ``README.md`` says what that guarantees.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import time
+import zlib
 from collections import Counter
 from pathlib import Path
 
 import pytest
+from tests.cpu_times import CHOICES, split
 
 RECORD, JOURNAL_FILE = "tests/last_release_run.txt", "tests/release_journal.jsonl"
 # The clusters of ``partial`` need a core, so these tests with one process each run beside them.
 FIRST = {"partial", "exhaustive", "growth", "property", "simulation", "stateful"}
-CHOICES = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
+ROTATING = ("tests/combinations/day/", "tests/faults/partial/")
+BENCHMARKS = (
+    "tests/costs/coordination/",
+    "tests/costs/lasting/",
+    "tests/integration/bench/",
+    "tests/kafka/test_bench.py",
+    "tests/unit/bench/",
+)
+# These use a benchmark's load to check the product's data.
+NOT_BENCHMARKS = ("tests/integration/bench/test_bench_fleet.py",)
+
+
+def next_third(root):
+    """Only a suite that has passed moves the rotation on, so no new attempt avoids a failing case."""
+    text = (root / RECORD).read_text() if (root / RECORD).exists() else ""
+    last = re.search(r"ran part ([123]) of 3", text)
+    return int(last[1]) % 3 + 1 if last else 1
+
+
+def resting(tests, third):
+    """Return the rotating cases that this third leaves out. Each function keeps at least one."""
+    functions = {}
+    for test in tests:
+        if test.startswith(ROTATING):
+            functions.setdefault(split(test), []).append(test)
+    left_out = set()
+    for cases in functions.values():
+        # A case's third depends only on its name, so added cases make no other one wait longer.
+        due = [case for case in cases if zlib.crc32(case.encode()) % 3 + 1 == third]
+        left_out |= set(cases) - set(due or cases[:1])
+    return left_out
+
+
+def left_to_the_hunt(items, third):
+    # The hunt runs no test that needs the machine to itself.
+    tests = [item.nodeid for item in items if not item.get_closest_marker("alone")]
+    benchmarks = {test for test in tests if test.startswith(BENCHMARKS)}
+    return resting(tests, third) | {one for one in benchmarks if not one.startswith(NOT_BENCHMARKS)}
 
 
 class Journal:
@@ -72,7 +115,10 @@ class Journal:
         fixes = _git(self.root, "log", "--reverse", "--format=%h %s", f"{commit}..", "--", "src")
         lines = [
             f"The release suite last passed in a run that began at commit {commit}.",
-            f"It had {len(passed)} tests, and took {minutes:.0f} minutes.",
+            (
+                f"It had {len(passed)} tests, and took {minutes:.0f} minutes. "
+                f"It ran part {next_third(self.root)} of 3 of the rotating cases."
+            ),
             *(f"Later fix: {fix}" for fix in fixes.splitlines()),
             *(f"{remark}: {test}" for remark, tests in remarks.items() for test in sorted(tests)),
         ]
@@ -150,10 +196,12 @@ def pytest_configure(config):
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     if journal := config.stash.get(JOURNAL, None):
-        passed, has_company = journal.passed(), hasattr(config, "workerinput")
+        not_due, has_company = journal.passed(), hasattr(config, "workerinput")
+        if not config.option.file_or_dir:
+            not_due |= left_to_the_hunt(items, next_third(config.rootpath))
 
         def is_left_out(item):
-            return item.nodeid in passed or (has_company and item.get_closest_marker("alone"))
+            return item.nodeid in not_due or (has_company and item.get_closest_marker("alone"))
 
         config.hook.pytest_deselected(items=list(filter(is_left_out, items)))
         items[:] = [item for item in items if not is_left_out(item)]

@@ -1,11 +1,12 @@
 """The release suite resumes where it stopped, and names a commit only once all its tests passed."""
 
 import os
+import re
 import subprocess
 import sys
 
 import pytest
-from tests.release import JOURNAL_FILE, RECORD
+from tests.release import JOURNAL_FILE, RECORD, ROTATING, next_third, resting
 from tests.seeds import ROOT
 
 pytestmark = pytest.mark.integration
@@ -104,3 +105,31 @@ def test_parts_add_up_and_workers_leave_out_the_tests_that_run_alone(project):
     assert not project.record.exists()
     assert project.run() == (0, "c")
     assert "later try: test_it.py::test_it[b]" in project.record.read_text()
+
+
+def test_three_passed_suites_run_every_rotating_case_and_no_benchmark(project):
+    def add(folder, names):
+        (project.root / folder).mkdir(parents=True)
+        file = project.root / folder / f"test_{names}.py"
+        file.write_text(re.sub(r'"name", \[.*\]', f'"name", "{names}"', SUITE))
+
+    add("tests/faults/partial", "defghijkl")
+    add("tests/unit/bench", "z")
+    project.commit()
+    code, failed = project.run(trouble="a fails")
+    assert code == 1
+    # Not even a new journal moves the rotation on after a failure.
+    (project.root / JOURNAL_FILE).unlink()
+    runs = [project.run() for _ in range(3)]
+    assert runs[0] == (0, failed)
+    assert sorted("".join(ran for _, ran in runs)) == sorted("abc" * 3 + "defghijkl")
+    assert next_third(project.root) == 1
+    assert project.run("tests/unit/bench") == (0, "z")
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 40])
+def test_each_rotating_function_keeps_a_case_in_every_run(count):
+    cases = [f"{ROTATING[0]}test_it.py::test_it[{number}]" for number in range(count)]
+    left_out = [resting([*cases, "tests/test_other.py::test_it"], third) for third in (1, 2, 3)]
+    assert all(some < set(cases) for some in left_out)
+    assert not set.intersection(*left_out)
