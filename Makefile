@@ -32,7 +32,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
 .PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short test-times
-.PHONY: servers installed sim hunt kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
+.PHONY: servers installed sim hunt mutants kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -52,6 +52,7 @@ help:
 	@echo '  make test-deep         run the model checks, the simulator tests and the tests that are too long for make test'
 	@echo '  make kill-short        run the tests that kill, pause and disconnect real processes'
 	@echo '  make sim               run the four fault simulators with the seeds of CI'
+	@echo '  make mutants           measure how many of 120 random bugs the tests catch (ARGS=--help)'
 	@echo '  make counts            fail if a small request costs 15% more bytecodes than when last measured'
 	@echo '  make test-newest       run the fast tests with the newest dependencies and without uvloop'
 	@echo '  make test-slow         run tests of the release suite (ARGS=PATH; FULL_SIZE=1 for their long form)'
@@ -149,6 +150,15 @@ sim: $(DEV)
 
 hunt: $(DEV)
 	@$(BIN)/python -m tests.hunt $(MINUTES)
+
+# Only its operators are used, which need parso and attrs. CI installs none of this.
+COSMIC_RAY := .cache/cosmic-ray-8.9.0
+
+$(COSMIC_RAY): | $(DEV)
+	@$(PIP) install --quiet --no-deps --target $@ cosmic-ray==8.9.0 parso==0.8.8 $(OR_SAY_PIP)
+
+mutants: $(DEV) $(COSMIC_RAY)
+	@PYTHONPATH=$(COSMIC_RAY) $(BIN)/python -m tests.mutation $(ARGS)
 
 FAULTS := $(BIN)/python -m tests.faults
 
