@@ -50,10 +50,20 @@ def _log(app: CommandGroup) -> None:
 
 
 def _cluster(app: CommandGroup) -> None:
-    from woodpecker.cli.cluster import assignments, rebalance, retention, secret, status
+    from woodpecker.cli.cluster import (
+        assignments,
+        mode,
+        rebalance,
+        retention,
+        secret,
+        status,
+        upgrade,
+    )
 
     group = assignments.add_to(app)
-    status.add_to(app, group)
+    app.command("status")(status.status)
+    group.command("mode")(mode.mode)
+    group.command("upgrade")(upgrade.upgrade)
     rebalance.add_to(group)
     secret.add_to(group)
     retention.add_to(group)

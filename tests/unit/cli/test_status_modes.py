@@ -10,7 +10,7 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.cli.cluster import status
+from woodpecker.cli.cluster import mode as mode_command
 from woodpecker.core.membership import NodeRecord, NodeState
 
 
@@ -56,7 +56,7 @@ def test_cluster_mode_also_switches_a_log_that_appears_meanwhile(tmp_path, monke
         async def create_instead_of_rolling(*_):
             await asyncio.to_thread(client.create_channel, "late", own_log=True, exist_ok=True)
 
-        monkeypatch.setattr(status, "_roll", create_instead_of_rolling)
+        monkeypatch.setattr(mode_command, "_roll", create_instead_of_rolling)
         Cli(url).ok("cluster", "mode", "object")
         log = store.open_log(f"stream.{client.open_channel('late').pchannel}")
         assert log.describe().options.mode == "file"
@@ -75,7 +75,7 @@ def mixture(tmp_path):
 @pytest.fixture
 def no_rolling(monkeypatch):
     """A stopped service has no open segments, and nobody to ask."""
-    monkeypatch.setattr(status, "_roll", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(mode_command, "_roll", lambda *_: asyncio.sleep(0))
 
 
 def test_pins_that_need_no_journals_keep_or_regain_their_mode(mixture, no_rolling, monkeypatch):
@@ -84,14 +84,14 @@ def test_pins_that_need_no_journals_keep_or_regain_their_mode(mixture, no_rollin
     assert in_object.describe().options.mode == "object"
 
     in_object.alter(mode="file")
-    read = status.stream_nodes.pchannels
+    read = mode_command.stream_nodes.pchannels
 
     async def with_a_pin_to_quorum(client):
         return [
             replace(one, mode="quorum") if one.mode == "file" else one for one in await read(client)
         ]
 
-    monkeypatch.setattr(status.stream_nodes, "pchannels", with_a_pin_to_quorum)
+    monkeypatch.setattr(mode_command.stream_nodes, "pchannels", with_a_pin_to_quorum)
     assert "needs 3 journals" in cli.fails(3, "cluster", "mode", "pinned")
     assert in_object.describe().options.mode == "object"
 
@@ -130,7 +130,7 @@ def test_a_drained_journal_does_not_count_for_mode_quorum():
         NodeRecord(node=name, boot=1, token="", incarnation="", address="", state=state)
         for name, state in zip("abc", states, strict=True)
     ]
-    cluster = status.Cluster(
+    cluster = mode_command.Cluster(
         members=(),
         records=(),
         journals=journals,
@@ -139,4 +139,4 @@ def test_a_drained_journal_does_not_count_for_mode_quorum():
         pchannels=(),
     )
     with pytest.raises(wp.InvalidRequest, match=r"there are 2.*cancel-drain"):
-        status.check_journals(cluster, is_sure=True)
+        mode_command.check_journals(cluster, is_sure=True)

@@ -319,7 +319,7 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
 
     Raises: InvalidRequest: channels need the journals.
     """
-    from woodpecker.cli.cluster.status import release_empty_logs
+    from woodpecker.cli.cluster.mode import release_empty_logs
 
     others = [
         stored.record
