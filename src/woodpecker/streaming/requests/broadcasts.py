@@ -1,10 +1,71 @@
-"""The requests about broadcasts that feature level 10 adds."""
+"""The requests about broadcasts (BroadcastService)."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import field
+
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.values import Properties
-from woodpecker.streaming.requests import Broadcast, Request
+from woodpecker.streaming.core.values import (
+    PartitionId,
+    Position,
+    Properties,
+)
+from woodpecker.streaming.requests.base import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Broadcast(Request["BroadcastInfo"]):
+    """-> BroadcastInfo, when it is done. Idempotent by key."""
+
+    key: str
+    targets: Sequence[str]
+    payload: bytes
+    type: str = ""
+    resources: Sequence[str] = ()
+    # Older servers may drop these two, since they neither remove keys nor show them to consumers.
+    generated_key_s: int = 0  # the client has made the key up, and needs it for this long
+    user_prefix: str = ""  # what the server has put before the caller's key
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetBroadcast(Request["BroadcastInfo"]):
+    """-> BroadcastInfo."""
+
+    key: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListBroadcasts(Request["BroadcastList"]):
+    """-> BroadcastList: all that are not done."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResumeBroadcast(Request["BroadcastInfo"]):
+    """-> BroadcastInfo. A person's decision: try the parked targets again, or ``skip`` them."""
+
+    key: str
+    skip: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BroadcastInfo:
+    """One broadcast; a position per channel where it was written."""
+
+    id: int
+    key: str
+    state: str
+    positions: dict[str, Position] = field(default_factory=dict)
+    skipped: dict[str, str] = field(default_factory=dict)
+    reason: str = ""
+    origins: dict[str, PartitionId] = field(default_factory=dict)  # of the positions, if known
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BroadcastList:
+    """Broadcasts by id."""
+
+    broadcasts: Sequence[BroadcastInfo]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

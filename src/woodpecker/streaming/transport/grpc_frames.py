@@ -26,7 +26,7 @@ from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import TURN_WORK
-from woodpecker.streaming import frames, requests, work_frames
+from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core import memory, refusals, values
 from woodpecker.streaming.core.cluster import health, put_budget
 from woodpecker.streaming.core.queues.records import Disposition
@@ -47,9 +47,12 @@ from woodpecker.streaming.message_columns import (
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import broadcasts as broadcast_requests
+from woodpecker.streaming.requests import cluster as cluster_requests
 from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import modes as mode_requests
+from woodpecker.streaming.requests import partitions as partition_requests
+from woodpecker.streaming.requests import queues as queue_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.transport.grpc_bounds import Parser
@@ -171,7 +174,9 @@ def _named() -> dict[str, type[Any]]:
             memory,
             put_budget,
             frames,
-            requests,
+            partition_requests,
+            cluster_requests,
+            queue_requests,
             retention_requests,
             mode_requests,
             work_frames,

@@ -1,0 +1,195 @@
+"""The unary requests that the leader of a partition answers (HandlerService)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import field
+
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
+from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
+from woodpecker.streaming.requests.base import Done, Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetReadPoint(Request["ReadPoint"]):
+    """-> ReadPoint. Refused: MOVED."""
+
+    pchannel: str
+    vcid: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadPoint:
+    """Whoever has seen all below this position and tick has seen all that was acknowledged before.
+
+    ``read_bytes``: of the log, for consumers of the channel that were behind, since its owner began; ``own_bytes``: of
+    these its messages.
+
+    ``stable`` is the position before which consumers pause, if a Kafka transaction is open.
+    """
+
+    position: Position
+    read_bytes: int = 0
+    own_bytes: int = 0
+    stable: Position | None = None
+    stored_bytes: int = 0  # the size of the messages that the channel keeps
+    archived_bytes: int = 0  # the part of them that is in its archive
+    created_tick: int = 0  # tells it from channels of the same name; a restore keeps it
+    tombstones_end: Position | None = None  # after the last tombstone that compaction has removed
+    clean_end: Position | None = None  # the tombstones below it have no older values left
+    # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
+    originals: dict[int, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DescribeTransaction(Request["TransactionState"]):
+    """-> TransactionState. Of a producer's transaction, by its number."""
+
+    pchannel: str
+    producer: str
+    epoch: int
+    txn_number: int
+    vcid: int = 0  # the producer's channel, which tells the log after a split
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionState:
+    """``state``: open, committed, aborted or forgotten."""
+
+    state: str
+    position: Position | None = None
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenCursor(Request["CursorState"]):
+    """-> CursorState. Creates it at ``start`` if it is not there; ``attach`` raises the generation.
+
+    ``attach`` False: only look (NOT_FOUND if it is not there). ``nonce``: of this attach, for repeats.
+    With ``create`` and without ``attach``, a missing subscription is created without a holder.
+    """
+
+    pchannel: str
+    vcid: int
+    cursor: str
+    start: Start
+    attach: bool = True
+    create: bool = False
+    holder: str = ""
+    nonce: str = ""
+    where: Where = ANYTHING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommitCursor(Request["CursorState"]):
+    """-> CursorState. Refused: FENCED if the generation is not the newest. ``done`` never falls, but by reset."""
+
+    pchannel: str
+    vcid: int
+    cursor: str
+    generation: int
+    done: Position  # all below it is acknowledged; with its low
+    ranges: tuple[tuple[Position, Position], ...] = ()  # acknowledged above it, inclusive
+    reset: bool = False  # done may fall
+    can_wait: bool = False  # the leader may delay it by a second, to save a request to the bucket
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CursorState:
+    """One cursor."""
+
+    cursor: str
+    vcid: int
+    generation: int
+    holder: str
+    done: Position
+    ranges: tuple[tuple[Position, Position], ...] = ()
+    where: Where = ANYTHING
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListCursors(Request["CursorList"]):
+    """-> CursorList. Of one vchannel, or (vcid 0) of the whole pchannel."""
+
+    pchannel: str
+    vcid: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CursorList:
+    """Cursors by (vcid, name)."""
+
+    cursors: Sequence[CursorState]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeleteCursor(Request[Done]):
+    """-> Done."""
+
+    pchannel: str
+    vcid: int
+    cursor: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetCommitted(Request["CommittedOffsets"]):
+    """-> CommittedOffsets. Of a consumer group of Kafka that is at home in this pchannel. Refused: MOVED."""
+
+    pchannel: str
+    group: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommittedOffset:
+    """One of them: where the group goes on in a channel."""
+
+    vcid: int
+    offset: int
+    leader_epoch: int
+    metadata: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommittedOffsets:
+    """All that a group has committed; none: it has not, or there is no such group."""
+
+    offsets: Sequence[CommittedOffset]
+    pending: Sequence[int] = ()  # the vcids for which an unfinished transaction has an offset
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AppendControl(Request["ControlWritten"]):
+    """-> ControlWritten. Coordinator to owner: one control record, idempotent by what it names.
+
+    Clients send vc-trim, which takes the right to manage the channel.
+
+    ``kind``: vc-create, vc-delete, vc-trim, vc-keep, vc-policy (a Policy as msgpack in ``payload``), broadcast.
+    The kind broadcasts writes ``broadcasts`` in their order, and stops at one that it refuses.
+    The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
+    The kind align-ticks writes nothing. It moves the tick clock forward to ``tick``, and returns its reading.
+    """
+
+    pchannel: str
+    term: int
+    kind: str
+    vcid: int
+    name: str = ""
+    trim_before: int = 0
+    retention_age_s: int | None = None
+    retention_bytes: int | None = None
+    broadcast_id: int = 0
+    broadcast_floor: int = 0  # the lowest unfinished id
+    payload: bytes = b""
+    type: str = ""
+    version: int | None = None  # vc-keep is refused if the channel's policy has a later one
+    broadcasts: Sequence[BroadcastCopy] = ()
+    tick: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ControlWritten:
+    """Durable; of a repeat, where the first one is. ``seq`` -1: it was so before the checkpoint."""
+
+    position: Position
+    positions: Sequence[Position] = ()  # of each of ``broadcasts``

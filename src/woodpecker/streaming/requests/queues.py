@@ -1,0 +1,126 @@
+"""The requests that manage work queues.
+
+Each request goes to the leader of ``pchannel`` and concerns one partition. It can be refused
+with MOVED, GONE, LATER or UNAVAILABLE, and may be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
+from woodpecker.streaming.requests.base import Done, Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueReport:
+    """The settings and the state of one queue, as in ``QueueSettings`` and ``QueueDescription``.
+
+    Attributes:
+        trouble: why the rejected messages cannot be sent to the dead-letter channel, or "".
+        done: the position of the first unfinished message, or else of the end. Only with ``locate``.
+        closed: the bounds of the ranges of offsets above ``first`` that are finished or rejected,
+            in order. Only with ``locate`` and a name.
+    """
+
+    name: str
+    ack_wait_ms: int
+    max_deliveries: int
+    dead_letters: str
+    is_ordered: bool
+    is_committed: bool
+    holds: bool
+    first: int
+    end: int
+    waiting: int
+    running: int
+    delayed: int
+    rejected: int
+    dead: int
+    workers: int
+    is_at_limit: bool
+    busiest_key: bytes = b""
+    where: Where = ANYTHING
+    trouble: str = ""
+    done: Position | None = None
+    closed: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueReports:
+    """Queues, sorted by name."""
+
+    queues: Sequence[QueueReport]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListQueues(Request[QueueReports]):
+    """Describes the queues of a partition, or only the one with this name if there is one.
+
+    With ``locate``, the leader also reads the first unfinished message of each queue.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str = ""
+    locate: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateQueue(Request[QueueReport]):
+    """Creates the queue of a share group, unless it exists. Only members may ask.
+
+    It begins at ``start``, or at ``offset`` if that is None.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    ack_wait_ms: int
+    max_deliveries: int
+    is_committed: bool
+    start: Start | None = None
+    offset: int = 0
+    dead_letters: str = ""
+    is_ordered: bool = False
+    where: Where = ANYTHING
+    holds: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeQueue(Request[QueueReport]):
+    """Gives a queue those settings of its share group that are not None. Only members may ask.
+
+    It is refused with NOT_FOUND if there is no such queue.
+    """
+
+    pchannel: str
+    vcid: int
+    name: str
+    ack_wait_ms: int | None = None
+    max_deliveries: int | None = None
+    is_committed: bool | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResetQueue(Request[QueueReport]):
+    """Moves a queue to ``start``, or to ``offset`` if that is None. The reply has ``done``."""
+
+    pchannel: str
+    vcid: int
+    name: str
+    start: Start | None = None
+    offset: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RemoveQueue(Request[Done]):
+    """Deletes a queue. It is not an error if there is none of that name."""
+
+    pchannel: str
+    vcid: int
+    name: str
+
+
+QueueRequest = ListQueues | CreateQueue | ChangeQueue | ResetQueue | RemoveQueue
