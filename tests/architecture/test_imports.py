@@ -20,6 +20,7 @@ PURE = (
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
     "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
     "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
+    "woodpecker.kafka.group_ports", "woodpecker.kafka.transaction_ports",
     "woodpecker.mirror.core", "woodpecker.iceberg.core", "woodpecker.lazy_dataclasses",
 )  # fmt: skip
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import field
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.encoded_topics import EncodedTopics
 from woodpecker.kafka.limit_log import LimitLog
-from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Topics, Transactions
+from woodpecker.kafka.ports import KafkaRefusal, Partitions, Topics
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
 from woodpecker.kafka.share_ports import Queues
@@ -32,6 +32,10 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.quotas import Account
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.group_ports import Groups
+    from woodpecker.kafka.transaction_ports import Transactions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,5 +1,8 @@
 """The interfaces through which the Kafka broker uses the streaming node in its own process.
 
+These are for topics and partitions. ``group_ports.py``, ``share_ports.py`` and
+``transaction_ports.py`` have the others.
+
 Offsets count records and never change, but transactions and compaction leave gaps. Whatever is
 acknowledged is durable. Every refusal is a ``KafkaRefusal`` that carries Kafka's error code.
 
@@ -23,14 +26,8 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
-from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord
-from woodpecker.streaming.core.groups.records import Committed, Generation, Group
-from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
-from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
-from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 from woodpecker.streaming.node.quotas import Accounts
 
@@ -40,8 +37,6 @@ __all__ = [
     "BatchRules",
     "Connection",
     "Fetched",
-    "GroupLog",
-    "Groups",
     "KafkaRefusal",
     "NewBatch",
     "Outcome",
@@ -49,6 +44,7 @@ __all__ = [
     "PartitionInfo",
     "PartitionLog",
     "Partitions",
+    "ProducerState",
     "Reason",
     "StoredBatch",
     "TimedOffset",
@@ -63,9 +59,6 @@ NAME_RULE = (
     "and does not begin with '.' or '-'"
 )
 _NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
-
-Guard = Callable[[], None]
-"""Is called in the step that writes, and may raise to prevent the write."""
 
 
 def is_name(name: str) -> bool:
@@ -315,6 +308,22 @@ class TimedOffset:
     leader_epoch: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerState:
+    """Describes an idempotent producer in one partition.
+
+    Attributes:
+        last_ms: When its last batch arrived.
+        open_offset: The first offset of its open transaction there, or -1.
+    """
+
+    producer: int
+    epoch: int
+    last_sequence: int
+    last_ms: int
+    open_offset: int
+
+
 class Outcome(Protocol):
     """What becomes of a produced batch. Awaiting it gives the base offset or raises KafkaRefusal.
 
@@ -500,197 +509,4 @@ class Partitions(Protocol):
         Raises:
             KafkaRefusal: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, or UNKNOWN_TOPIC_OR_PARTITION if
                 the stored metadata has no such partition.
-        """
-
-
-# --- Groups ---
-
-
-class ShareLog(Protocol):
-    """Stores the share groups that belong to one log. It is a part of ``GroupLog``."""
-
-    @property
-    def share_groups(self) -> Mapping[str, ShareGroup]:
-        """The share groups as written so far."""
-
-    async def allow_shares(self) -> None:
-        """Return when the log accepts their records. Raises: KafkaRefusal."""
-
-    async def record_shares(self, records: Sequence[ShareRecord]) -> None:
-        """Store changes after ``allow_shares``. They are applied before anything is awaited."""
-
-    def check_ownership(self) -> None:
-        """Make a leader that was replaced find that out soon."""
-
-
-class GroupLog(ShareLog, Protocol):
-    """Stores the consumer groups that belong to one log, while this member leads that log.
-
-    Writes are durable when they return. Requests can raise KafkaRefusal with NOT_LEADER_OR_FOLLOWER,
-    LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
-    """
-
-    @property
-    def groups(self) -> Mapping[str, Group]:
-        """The groups as written so far. Call ``prove`` before reporting one as missing [C7]."""
-
-    @property
-    def consumer_groups(self) -> Mapping[str, ConsumerGroup]:
-        """The members of those that use the consumer protocol, as written so far."""
-
-    async def prove(self) -> None:
-        """Prove that this member led the log after the call began and ``groups`` is durable."""
-
-    async def allow_commits(self) -> None:
-        """Return when the log accepts commits, as it does once any group has members."""
-
-    async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
-        """Commit offsets by vcid and keep the group's other offsets.
-
-        After ``allow_commits``, they are sequenced before anything is awaited.
-        A commit that changes nothing is written at most once a day.
-        """
-
-    async def record(self, group: str, generation: Generation) -> None:
-        """Store a generation of the group. No client may learn of it before this returns [C6]."""
-
-    async def record_members(self, records: Sequence[MemberRecord]) -> None:
-        """Store changes to such members, in order and with no other record between them."""
-
-    async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
-        """Delete committed offsets, or the whole group if ``vcids`` is None."""
-
-    async def ended(self) -> None:
-        """Return when this member no longer leads the log. The caller then drops its state.
-
-        Requests that are still waiting must be answered with NOT_COORDINATOR.
-        """
-
-
-class Groups(Protocol):
-    """Finds the coordinator and the log of each consumer group.
-
-    The node itself deletes groups that have been empty for 7 days.
-    """
-
-    async def coordinator(self, group: str) -> str:
-        """Return the name of the node that coordinates the group.
-
-        Raises:
-            KafkaRefusal: LEADER_NOT_AVAILABLE, if no node does at the moment.
-        """
-
-    async def committed(self, group: str) -> Mapping[int, Committed]:
-        """Ask the group's coordinator, on whichever node, for the committed offsets by vcid.
-
-        This waits while the coordinator moves.
-
-        Raises:
-            KafkaRefusal: LEADER_NOT_AVAILABLE.
-        """
-
-    async def stable(self, group: str) -> Mapping[int, Committed | None]:
-        """Do as ``committed``, but return None where a transaction has a pending offset [C75]."""
-
-    async def wait_for_coordinators(self) -> None:
-        """Wait until every group and transactional id has a coordinator, on whichever node.
-
-        Clients ask all brokers for a listing at once. A broker that lists what it coordinates both
-        before and after this call leaves no gap for a log that is moving.
-
-        Raises:
-            KafkaRefusal: COORDINATOR_LOAD_IN_PROGRESS.
-        """
-
-    def log_of(self, group: str) -> GroupLog:
-        """Return the group's log if it is led here. Raises: KafkaRefusal: NOT_LEADER_OR_FOLLOWER."""
-
-    def watch(self, on_led: Callable[[GroupLog], None]) -> Callable[[], None]:
-        """Call ``on_led`` for each group log that this member leads, now and in the future.
-
-        The callback loads the groups and starts their timers. Return a function that stops the
-        calls.
-        """
-
-
-# --- Transactions ---
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProducerState:
-    """Describes an idempotent producer in one partition.
-
-    Attributes:
-        last_ms: When its last batch arrived.
-        open_offset: The first offset of its open transaction there, or -1.
-    """
-
-    producer: int
-    epoch: int
-    last_sequence: int
-    last_ms: int
-    open_offset: int
-
-
-class Transactions(Protocol):
-    """Coordinates the transactional ids whose logs this member leads, and checks writes.
-
-    Changes are durable when a method returns. Methods can raise KafkaRefusal with
-    NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
-    Those that take a ``Holder`` can also raise INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING,
-    INVALID_TXN_STATE and CONCURRENT_TRANSACTIONS.
-    """
-
-    @property
-    def node(self) -> str:
-        """The name of the node on which this broker runs."""
-
-    async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
-        """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
-
-    async def locate(self, topic: str, index: int) -> Participant:
-        """Return a partition as a participant. Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION."""
-
-    async def locate_group(self, group: str) -> Participant:
-        """Return a consumer group as a participant."""
-
-    async def add(self, who: Holder, participants: Sequence[Participant], guard: Guard) -> None:
-        """Add participants to the open transaction, or open one."""
-
-    async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
-        """Commit or abort. Return when the markers are durable, or after two seconds."""
-
-    async def verify(
-        self, who: Holder, partitions: Sequence[tuple[str, int]]
-    ) -> Mapping[int, Verified | Refusal]:
-        """Check with the coordinator those of the partitions that need it [C68].
-
-        Return its answer by vcid. This raises nothing, and ignores partitions that are not led here.
-        """
-
-    async def commit_offsets(
-        self, who: Holder, group: str, offsets: Mapping[int, Committed], guard: Guard
-    ) -> None:
-        """Commit offsets by vcid in the open transaction, if the group is coordinated here."""
-
-    async def rows(self) -> Mapping[str, TransactionalId]:
-        """Return the rows of all transactional ids that this member coordinates."""
-
-    async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | KafkaRefusal | None]:
-        """Return for each id its row, None if it has none, or why this member cannot tell."""
-
-    async def producers(
-        self, partitions: Sequence[tuple[str, int]]
-    ) -> Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal]:
-        """Return for each partition its producers, or why this member cannot tell."""
-
-    async def abort_in(
-        self, topic: str, index: int, producer: tuple[int, int], check: Callable[[str], None]
-    ) -> str:
-        """Abort the whole transaction that a producer id and epoch have open in a partition.
-
-        ``check`` gets the transactional id first, and may raise. Return that id.
-
-        Raises:
-            KafkaRefusal: INVALID_TXN_STATE if none is open, or if it has committed.
         """

@@ -6,11 +6,12 @@ import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from woodpecker.kafka.groups.share import as_consumers, starts_of
 from woodpecker.kafka.groups.values import LiveGroup
-from woodpecker.kafka.ports import KafkaRefusal, ShareLog
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.lazy_dataclasses import dataclass
@@ -19,6 +20,9 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
 from woodpecker.streaming.core.groups.records import Group as StoredGroup
 from woodpecker.streaming.core.groups.share import SetSharedTopic, SharedTopic, ShareGroup
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.group_ports import ShareLog
 
 # Somebody may delete a queue natively, so the coordinator opens the queues again now and then.
 REOPEN_MS = 60_000

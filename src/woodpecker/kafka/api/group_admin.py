@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
 from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
@@ -16,7 +17,7 @@ from woodpecker.kafka.groups.consumer import state_of
 from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase
-from woodpecker.kafka.ports import GroupLog, KafkaRefusal
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     DeletedGroup,
@@ -35,6 +36,9 @@ from woodpecker.kafka.wire.groups_api import (
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.group_ports import GroupLog
 
 CLASSIC, DEAD = "classic", "Dead"
 NOT_FOUND_VERSION = 6  # from which DescribeGroups reports a missing group as an error

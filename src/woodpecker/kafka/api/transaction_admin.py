@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from functools import partial
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
+from woodpecker.kafka.ports import KafkaRefusal, ProducerState
 from woodpecker.kafka.topic_matching import matcher
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.encoded import Encoded
@@ -24,6 +24,9 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.transaction_ports import Transactions
 
 AT_ONCE = 64  # partitions that share a proof of ownership
 PRODUCERS_A_STEP = 1_000

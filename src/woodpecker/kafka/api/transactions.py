@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
 from woodpecker.kafka.api.group_access import check_newcomer
@@ -15,7 +16,7 @@ from woodpecker.kafka.api.login import check, check_group, note, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, Transactions
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
@@ -30,6 +31,9 @@ from woodpecker.streaming.core.txn.coordinator import (
     Holder,
 )
 from woodpecker.streaming.core.txn.records import Participant
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.transaction_ports import Transactions
 
 # From these versions on, a client knows the error PRODUCER_FENCED.
 INIT_FENCED_VERSION, FENCED_VERSION = 4, 2

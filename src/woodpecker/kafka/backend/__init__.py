@@ -1,1 +1,1 @@
-"""Implements ``kafka/ports.py`` on the channels of the streaming service."""
+"""Implements ``kafka/ports.py`` and its siblings on the channels of the streaming service."""

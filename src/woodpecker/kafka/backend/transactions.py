@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
+from woodpecker.kafka.ports import KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core import refusals
@@ -24,6 +25,9 @@ from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.node.txn import participant
 from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
 from woodpecker.streaming.node.txn.writing import prove
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.transaction_ports import Guard
 
 # An outdated location costs one more write in each transaction (``verify_write``), and nothing else.
 LOCATED_MS = 60_000.0

@@ -12,7 +12,8 @@ from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
 from woodpecker.kafka.backend import groups as driver
 from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.ports import GroupLog, KafkaRefusal
+from woodpecker.kafka.group_ports import GroupLog
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.groups import records as rules

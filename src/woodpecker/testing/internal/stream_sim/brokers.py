@@ -5,18 +5,22 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from woodpecker import Client
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import Groups, Partitions
+from woodpecker.kafka.ports import Partitions
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.group_ports import Groups
 
 AGAIN_MS = 300
 
