@@ -25,7 +25,7 @@ async def play(steps, sizes):
 
     def stall(number):
         served.add(number)
-        budget.watch(partial(come_again, number), clients[number].held_in)
+        budget.stalls.watch(partial(come_again, number), clients[number].held_in)
 
     def come_again(number):
         clients[number].release()

@@ -40,7 +40,7 @@ from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.scheduler import Account, Kind, Scheduler
-from woodpecker.streaming.node.memory import Client
+from woodpecker.streaming.node.stalls import Client
 
 # One connection may hold this much in unanswered requests, if the budget of all has room for it. It
 # may hold more while all together stay below this plus the memory that the logs have borrowed.
@@ -176,7 +176,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self.session.host = str(peer[0]) if peer else ""
-        self._client = self._memory.client(self.session.host)
+        self._client = self._memory.stalls.client(self.session.host)
         self.session.is_private = transport.get_extra_info("ssl_object") is not None
         subject = (transport.get_extra_info("peercert") or {}).get("subject", ())
         self.session.certified = tuple(
@@ -313,12 +313,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _release_sent(self) -> None:
         """Return the memory of the responses once all have left, and watch the client until then."""
         if self._is_writable:
-            self._memory.unwatch(self._drop_unread)
+            self._memory.stalls.unwatch(self._drop_unread)
             if self._is_lost or not any(type(one) is Call and one.frame for one in self._started):
                 self._responses.sent()
         elif self._transport is not None:
             held_in, progress = self._responses.held_in, partial(unsent_bytes, self._transport)
-            self._memory.watch(self._drop_unread, held_in, progress, client=self._client)
+            self._memory.stalls.watch(self._drop_unread, held_in, progress, client=self._client)
 
     def _drop_silent(self) -> None:
         self._hang_up(HangUp("its request has stalled, and others wait for that memory"))

@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 from woodpecker.kafka.frame_reader import GROWTH, FrameReader
 from woodpecker.kafka.request_shares import OWN_BYTES
-from woodpecker.streaming.node.memory import Client, MemoryBudget, Reservation
+from woodpecker.streaming.node.memory import MemoryBudget, Reservation
+from woodpecker.streaming.node.stalls import Client
 
 
 class RequestMemory:
@@ -35,17 +36,19 @@ class RequestMemory:
             if self._is_slow:
                 self._demand(self._reader.filled_bytes)
             else:
-                self._budget.watch(self._step_aside, self._reservation.held_in)
+                self._budget.stalls.watch(self._step_aside, self._reservation.held_in)
         return True
 
     def release(self) -> None:
         """Return the memory."""
-        self._budget.unwatch(self._step_aside)
-        self._budget.unwatch(self._on_stall)
+        self._budget.stalls.unwatch(self._step_aside)
+        self._budget.stalls.unwatch(self._on_stall)
         self._reservation.release()
 
     def _demand(self, progress: Callable[[], int]) -> None:
-        self._budget.watch(self._on_stall, self._reservation.held_in, progress, client=self._client)
+        self._budget.stalls.watch(
+            self._on_stall, self._reservation.held_in, progress, client=self._client
+        )
 
     def _step_aside(self) -> None:
         reader, line = self._reader, self._budget.slow_requests

@@ -228,7 +228,7 @@ async def test_a_client_that_joins_hears_of_no_progress_between_two_parts():
         assert reader.others[0].marks_ends
         await reader.until(1)
         # The consumer drops the rest of the batch when others need its memory.
-        (park,) = member.node.memory._watched
+        (park,) = member.node.memory.stalls._watched
         park()
         await asyncio.sleep(5)
         assert not reader.progress

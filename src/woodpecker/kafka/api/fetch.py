@@ -295,11 +295,11 @@ class _FetchPoll:
             self._time_out()
         else:
             reservation.resize(self._size)
-            memory.watch(self._time_out, reservation.held_in)
+            memory.stalls.watch(self._time_out, reservation.held_in)
         try:
             await change
         finally:
-            memory.unwatch(self._time_out)
+            memory.stalls.unwatch(self._time_out)
 
     def _respond(self, keys: list[bytes], idle: list[Any], topics: dict[int, _Topic]) -> Encoded:
         """Join the responses of idle and other topics, count the records and cache what is idle."""

@@ -115,7 +115,7 @@ def _memory_metrics(memory: MemoryBudget) -> list[Metric]:
     meaning = "the memory that this process may use for messages"
     limit = GaugeMetricFamily(PREFIX + BUDGET, meaning, value=memory.limit_bytes)
     meaning = "how often memory was taken back from a client that had stalled"
-    reclaims = CounterMetricFamily(PREFIX + BUDGET_RECLAIMS, meaning, value=memory.reclaimed)
+    reclaims = CounterMetricFamily(PREFIX + BUDGET_RECLAIMS, meaning, value=memory.stalls.reclaimed)
     pool = memory.buffers or BUFFERS
     meaning = "the size of the large buffers that are kept for reuse, in use or not"
     kept = GaugeMetricFamily(PREFIX + POOL, meaning, value=pool.size_bytes)

@@ -1,8 +1,8 @@
-"""The one budget of memory of a node and its Kafka port. ``core/memory.py`` has the rules.
+"""The budget of memory of a node and its Kafka port. ``core/memory.py`` has the rules.
 
 Clients' requests and responses take a ``Reservation``. Background work uses ``reserve``.
 Transfers never wait: they borrow what is free in their part, through ``host/memory.py``.
-The caches of ``read/tail.py`` get the rest.
+The caches of ``read/tail.py`` get the rest. ``stalls.py`` takes memory back from stalled clients.
 """
 
 from __future__ import annotations
@@ -11,8 +11,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import count
-
-from msgspec import Struct
 
 from woodpecker.host.buffer_pool import BufferPool
 from woodpecker.streaming.core import memory as rules
@@ -24,43 +22,11 @@ from woodpecker.streaming.core.memory import (
     Purpose,
     Usage,
 )
+from woodpecker.streaming.node.stalls import Stalls
 from woodpecker.streaming.settings import DEFAULTS
 
-CHECK_MS = 500
 NAMED_WAITERS, NAME_CHARS = 5, 120
 FIT_STEPS = 256  # caches are fitted again whenever this fraction of the budget has been taken
-CUT_HOSTS, CUT_REMEMBERED_S = 1_000, 600
-
-
-class Client(Struct, frozen=True):
-    """A connection's host, and how often in a row that host had been disconnected when it opened."""
-
-    host: str = ""
-    cuts: int = 0
-
-
-class _Watch(Struct):
-    held_in: Callable[[Line[Reservation]], int]
-    progress: Callable[[], int | None]
-    unseen_bytes: int
-    client: Client | None
-    seen: int | None = None
-    still_ms: int = 0
-    blocking_ms: int = 0  # the part of ``still_ms`` in which others waited for its memory
-
-    def count_round(self, *, is_blocking: bool) -> None:
-        before, self.seen = self.seen, self.progress()
-        if self.seen != before:
-            self.still_ms = self.blocking_ms = 0
-        else:
-            self.still_ms += CHECK_MS
-            self.blocking_ms += CHECK_MS * is_blocking
-
-    @property
-    def is_overdue(self) -> bool:
-        unseen_bytes = self.unseen_bytes if self.seen is None else 0
-        cuts = self.client.cuts if self.client else 0
-        return self.blocking_ms >= rules.patience_ms(unseen_bytes, cuts)
 
 
 class MemoryBudget:
@@ -76,7 +42,7 @@ class MemoryBudget:
         meters: for each purpose, functions that return what it holds beside reservations.
         buffers: the pool whose spare bytes count among the caches, if this is a server's budget.
         fit_caches: is called soon after the caches' room may have shrunk.
-        reclaimed: how often a stalled client has lost what it held.
+        stalls: watches the clients that hold memory.
     """
 
     def __init__(
@@ -111,11 +77,8 @@ class MemoryBudget:
         self.meters[Purpose.CACHES].append(self._spare_bytes)
         self.fit_caches: Callable[[], None] = lambda: None
         self.tickets = count(1)
-        self.reclaimed = 0
+        self.stalls = Stalls((*self._lines.values(), self.large_frames))
         self._grown_bytes = 0  # since the caches were last fitted
-        self._watched: dict[Callable[[], None], _Watch] = {}
-        self._cuts: dict[str, tuple[int, float]] = {}  # by host, with the time of the last one
-        self._timer: asyncio.TimerHandle | None = None
 
     @property
     def cache_bytes(self) -> int:
@@ -132,7 +95,7 @@ class MemoryBudget:
     def is_unreserved(self) -> bool:
         """Whether nobody holds anything, waits or is watched."""
         lines = *self._lines.values(), self.large_frames
-        return not self._watched and not any(line.held_bytes or line.waiting for line in lines)
+        return self.stalls.is_idle and not any(line.held_bytes or line.waiting for line in lines)
 
     async def acquire(self, purpose: Purpose, size_bytes: int) -> WorkReservation:
         """Do the same as ``reserve``, for work that ends in another task. Release the result."""
@@ -224,77 +187,8 @@ class MemoryBudget:
                     total_bytes += waiter.granted(one)
                     is_moving = True
         if line.waiting or lines[0].waiting:
-            self._check_later()
+            self.stalls.check_later()
         return total_bytes
-
-    # --- clients that have stalled [C542] ---
-
-    def client(self, host: str) -> Client:
-        """Describe a connection that opens now. Only its host shows that a client has returned."""
-        cuts, at_s = self._cuts.get(host, (0, 0.0))
-        is_recent = cuts and asyncio.get_running_loop().time() - at_s < CUT_REMEMBERED_S
-        return Client(host, cuts if is_recent else 0)
-
-    def watch(
-        self,
-        reclaim: Callable[[], None],
-        held_in: Callable[[Line[Reservation]], int],
-        progress: Callable[[], int | None] = int,
-        unseen_bytes: int = 0,
-        client: Client | None = None,
-    ) -> None:
-        """Call ``reclaim`` once, if ``progress`` keeps its value while others wait for too long.
-
-        Args:
-            held_in: returns how much of a part ``reclaim`` would free.
-            unseen_bytes: while ``progress`` returns None, the client gets the time to read this.
-            client: the one that ``reclaim`` disconnects, if it does.
-        """
-        self._watched[reclaim] = _Watch(held_in, progress, unseen_bytes, client)
-        self._check_later()
-
-    def is_watched(self, reclaim: Callable[[], None]) -> bool:
-        """Return whether ``watch`` is in force for it."""
-        return reclaim in self._watched
-
-    def unwatch(self, reclaim: Callable[[], None]) -> None:
-        """Undo ``watch``. Idempotent."""
-        self._watched.pop(reclaim, None)
-
-    def _check_later(self) -> None:
-        if self._timer is None and self._watched:
-            self._timer = asyncio.get_running_loop().call_later(CHECK_MS / 1000, self._check)
-
-    def _check(self) -> None:
-        """Count rounds instead of reading a clock, so that no client is blamed for a pause here."""
-        self._timer = None
-        lines = *self._lines.values(), self.large_frames
-        lacking = {line: size for line in lines if (size := line.end_round())}
-        for watch in self._watched.values():
-            watch.count_round(is_blocking=any(map(watch.held_in, lacking)))
-        for line, lacking_bytes in lacking.items():
-            stalls = {
-                reclaim: rules.Stall(held_bytes, watch.still_ms, watch.client is not None)
-                for reclaim, watch in self._watched.items()
-                if watch.is_overdue and (held_bytes := watch.held_in(line))
-            }
-            for reclaim in rules.to_reclaim(stalls, lacking_bytes):
-                self._reclaim(reclaim)
-        # Connections are followed before any shortage, to know which has stalled for longest.
-        if lacking or any(watch.client for watch in self._watched.values()):
-            self._check_later()
-
-    def _reclaim(self, reclaim: Callable[[], None]) -> None:
-        if (watch := self._watched.pop(reclaim, None)) is None:
-            return
-        if (client := watch.client) is not None:
-            cuts = max(client.cuts + 1, self.client(client.host).cuts)
-            self._cuts.pop(client.host, None)
-            self._cuts[client.host] = cuts, asyncio.get_running_loop().time()
-            if len(self._cuts) > CUT_HOSTS:
-                del self._cuts[next(iter(self._cuts))]
-        self.reclaimed += 1
-        reclaim()
 
 
 class Reservation:

@@ -39,7 +39,7 @@ class Outbox(Generic[Frame]):
         self._counted = 0  # the number of frames that count in the budget
         self._held = Counter[Line[Reservation]]()
         principal = PRINCIPAL.get(None) or Principal()
-        self._client = self.memory.client(principal.host)
+        self._client = self.memory.stalls.client(principal.host)
         self._peer = principal.who.user, CONNECTION.get() or "this process"
         self._sending_bytes = 0
         self._stream = stream
@@ -136,12 +136,12 @@ class Outbox(Generic[Frame]):
         self._held[line] += sign * cost_bytes
         self._counted += sign
         if not self._counted:
-            self.memory.unwatch(self._drop_unread)
+            self.memory.stalls.unwatch(self._drop_unread)
         elif self._counted == sign:
             self._watch()
 
     def _watch(self) -> None:
-        self.memory.watch(
+        self.memory.stalls.watch(
             self._drop_unread,
             self._held.__getitem__,
             self._unsent_bytes,

@@ -10,7 +10,8 @@ import pytest
 
 from woodpecker.streaming.core import memory as rules
 from woodpecker.streaming.core.memory import LightLine, Line, Usage
-from woodpecker.streaming.node.memory import CUT_REMEMBERED_S, MemoryBudget, Reservation
+from woodpecker.streaming.node.memory import MemoryBudget, Reservation
+from woodpecker.streaming.node.stalls import CUT_REMEMBERED_S, Stalls
 from woodpecker.testing import virtual
 
 # Four responses of STEP fill their part, and so does one of LARGE.
@@ -23,9 +24,11 @@ class Holder(Reservation):
     def __init__(self, budget, size=STEP, *, disconnects=True, unseen_bytes=0):
         super().__init__(budget, str, int)
         self.read_bytes = None if unseen_bytes else 0
-        client = budget.client("host") if disconnects else None
+        client = budget.stalls.client("host") if disconnects else None
         if self.ask(size):
-            budget.watch(self.release, self.held_in, lambda: self.read_bytes, unseen_bytes, client)
+            budget.stalls.watch(
+                self.release, self.held_in, lambda: self.read_bytes, unseen_bytes, client
+            )
 
 
 def cut_of(holders):
@@ -90,7 +93,7 @@ async def is_served(budget, seconds, unseen_bytes=0):
     holder, waiter = Holder(budget, LARGE, unseen_bytes=unseen_bytes), Holder(budget, LARGE)
     await asyncio.sleep(seconds)
     was_kept = bool(holder.size_bytes)
-    budget.unwatch(holder.release)
+    budget.stalls.unwatch(holder.release)
     holder.release()
     waiter.release()
     return was_kept
@@ -176,7 +179,7 @@ MUTANTS = {
     nobody_is_cut_in_vain: [
         (Line, "end_round", " if wanted_bytes else 0", ""),
         (Reservation, "held_in", "line is self._line and ", ""),
-        (MemoryBudget, "_check", "any(map(watch.held_in, lacking))", "True"),
+        (Stalls, "_check", "any(map(watch.held_in, lacking))", "True"),
     ],
     the_fewest_and_longest_stalled_are_cut: [
         (rules, "to_reclaim", "<= 0", "< 0"),
@@ -190,7 +193,7 @@ MUTANTS = {
     slow_readers_finish: [
         (rules, "patience_ms", "factor * (", "("),
         (rules, "patience_ms", "factor * unseen_bytes", "unseen_bytes"),
-        (MemoryBudget, "client", " if is_recent else 0", ""),
+        (Stalls, "client", " if is_recent else 0", ""),
     ],
     slow_clients_stay_in_line_until_they_have_rested: [
         (Usage, "_advance", "self._held_bytes * passed_ms", "0"),

@@ -184,5 +184,5 @@ async def test_a_stalled_large_frame_leaves_room_for_requests_and_yields_to_its_
     assert memory.requests.admits(LARGE)
     await asyncio.wait_for(waiting, 60)
     other.release()
-    assert memory.reclaimed == 1
+    assert memory.stalls.reclaimed == 1
     assert memory.is_unreserved

@@ -12,8 +12,9 @@ from tests.unit.streaming.node.test_archive_reading import archive_all, shared_l
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.memory import STALL_MS
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.node.memory import CHECK_MS, Reservation
+from woodpecker.streaming.node.memory import Reservation
 from woodpecker.streaming.node.read.consumer import ServedConsumer
+from woodpecker.streaming.node.stalls import CHECK_MS
 from woodpecker.testing.virtual import on_virtual_time
 
 PAYLOADS = [b"%200d" % number for number in range(12)]
@@ -87,15 +88,15 @@ async def test_credit_that_arrives_together_with_the_last_check_is_used():
         slow = await consume(cluster, member, gives_credit=False, credit_bytes=600, joins=True)
         await asyncio.sleep(1)
         memory = member.node.memory
-        (park,) = memory._watched
+        (park,) = memory.stalls._watched
         memory.add(memory.responses, 64_000)
         waiter = Reservation(memory, str, int)
         assert not waiter.ask(1)
         for _ in range(STALL_MS // CHECK_MS - 1):
-            memory._check()
+            memory.stalls._check()
         slow.gives_credit = True
         park.__self__.add_credit(600)
-        memory._check()
+        memory.stalls._check()
         waiter.release()
         memory.add(memory.responses, -64_000)
         async with asyncio.timeout(60):

@@ -47,8 +47,8 @@ class ConsumerMemory(Reservation):
             return
         if not is_holding:
             self.release()
-        elif not self._budget.is_watched(self._on_needed):
-            self._budget.watch(self._on_needed, self.held_in, progress)
+        elif not self._budget.stalls.is_watched(self._on_needed):
+            self._budget.stalls.watch(self._on_needed, self.held_in, progress)
 
     async def keep_during(self, pause: Callable[[], Awaitable[None]]) -> bool:
         """Pause with messages in memory, and return False if the consumer was parked."""
@@ -58,14 +58,14 @@ class ConsumerMemory(Reservation):
             self._on_needed()
         if not self.is_parked:
             if self.size_bytes:
-                self._budget.watch(self._on_needed, self.held_in)
+                self._budget.stalls.watch(self._on_needed, self.held_in)
             await pause()
             self.end_pause()
         return not self.is_parked
 
     def end_pause(self) -> None:
         """Keep the memory from being reclaimed, because the consumer is about to continue."""
-        self._budget.unwatch(self._on_needed)
+        self._budget.stalls.unwatch(self._on_needed)
 
     def release(self) -> None:
         """Return the memory."""

@@ -25,7 +25,7 @@ class FrameReservation:
 
     def __init__(self, budget: MemoryBudget, host: str, cut: Callable[[], None]) -> None:
         self._budget = budget
-        self._client = budget.client(host)
+        self._client = budget.stalls.client(host)
         self._cut = cut
         self.on_delay: Callable[[], object] = int
         self._turn = asyncio.Event()
@@ -40,7 +40,7 @@ class FrameReservation:
     async def reserve(self, size_bytes: int, progress: Callable[[], int | None] | None) -> None:
         """See ``FrameMemory.reserve``."""
         budget = self._budget
-        budget.unwatch(self._drop_silent)
+        budget.stalls.unwatch(self._drop_silent)
         if size_bytes > self._size_bytes:
             self.release()
             if size_bytes > LARGE_BYTES:
@@ -49,7 +49,9 @@ class FrameReservation:
             self._size_bytes = size_bytes
             budget.frame_bytes += size_bytes
         if progress is not None:
-            budget.watch(self._drop_silent, self._held_in, progress, size_bytes, self._client)
+            budget.stalls.watch(
+                self._drop_silent, self._held_in, progress, size_bytes, self._client
+            )
 
     def _held_in(self, line: Line[Reservation]) -> int:
         return self._reservation.held_in(line) + self._place.held_in(line)
@@ -64,7 +66,7 @@ class FrameReservation:
 
     def release(self) -> None:
         """Return the memory, or leave the line. Idempotent."""
-        self._budget.unwatch(self._drop_silent)
+        self._budget.stalls.unwatch(self._drop_silent)
         self._budget.frame_bytes -= self._size_bytes
         self._size_bytes = 0
         self._reservation.release()
