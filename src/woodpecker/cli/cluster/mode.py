@@ -104,7 +104,7 @@ async def _outcome(session: Session, client: Client, wanted: Mode) -> tuple[str,
     is_file = wanted is Mode.OBJECT and _kind(client, wanted) is Kind.FILE
     text = f"mode {wanted}{' (which is mode file in a directory)' if is_file else ''}: {said}"
     if len(kinds) > 1:
-        text += "\nThat is the weakest promise of all logs. `woodpecker status` shows each mode's."
+        text += "\nThat is the weakest guarantee of all logs. `woodpecker status` lists each mode."
     return said, text
 
 

@@ -226,7 +226,7 @@ def _journal(record: JournalRecord | None, cluster: Cluster) -> str | None:
         return "does not answer"
     if record.load.is_stalled:
         return "disk stalled"
-    full = ("", ", fills up", ", is full")[min(record.load.pressure, 2)]
+    full = ("", ", is filling up", ", is full")[min(record.load.pressure, 2)]
     return f"{bytes_text(record.load.unsealed_bytes)}{full}"
 
 
