@@ -225,7 +225,7 @@ class Gauge(Name):
         "stream_extra_credit_bytes",
         "bytes",
         ("pchannel",),
-        "what busy native clients together may have in flight beyond the usual 16 MiB each",
+        "what busy native clients together may have in flight beyond their usual credit",
     )
     STREAM_TXN_OPEN = "stream_txn_open", "transactions", ("pchannel",), "open transactions"
     KAFKA_TXN_OLDEST = (

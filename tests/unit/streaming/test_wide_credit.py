@@ -194,6 +194,17 @@ async def test_a_small_member_grants_only_what_its_budget_has_and_takes_it_back(
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("has_journal", [False, True])
+@on_virtual_time
+async def test_one_producer_does_not_overfill_a_small_queue(has_journal):
+    settings = streaming_within(ONE_LOG, 512 * MIB, 4, has_journal=has_journal)
+    async with a_service(settings) as service:
+        producer = await service.flood(submits=True)
+        assert await service.mb_s(4) > 25
+        assert max(await credits_of(producer)) < settings.queue_bytes
+
+
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_slow_link_gets_no_wider_credit():
     async with a_service(link_mb_s=20) as service:

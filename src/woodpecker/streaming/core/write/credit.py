@@ -4,6 +4,9 @@
 streams that use theirs share what the log's queue can hold, which grows with that window. They leave
 a part of the queue to lighter producers, give way to whatever else is queued, and get no more than
 the log writes in less than a second.
+
+[C903] The usual credit is smaller if the queue is, because one stream would otherwise fill it so far
+that all producers of the log are slowed or refused.
 """
 
 from __future__ import annotations
@@ -13,6 +16,12 @@ from woodpecker.streaming.core.write.admission import SPARED_SHARE
 # On a slow link, a wider credit would only make everybody wait longer.
 LONGEST_QUEUE_S = 0.75
 STEP_BYTES = 2 << 20  # smaller changes are not worth a frame
+LEAST_BYTES = 4 << 20  # a full block
+
+
+def usual_credit(most_bytes: int, *, queue_bytes: int) -> int:
+    """Return the credit with which a stream begins, and below which it never falls [C903]."""
+    return min(most_bytes, max(LEAST_BYTES, int(queue_bytes * (1 - SPARED_SHARE))))
 
 
 def is_busy(unanswered_bytes: int, usual_bytes: int, *, was_busy: bool) -> bool:

@@ -34,6 +34,7 @@ from woodpecker.streaming.core.write.admission import (
     too_large,
     write_refusal,
 )
+from woodpecker.streaming.core.write.credit import usual_credit
 from woodpecker.streaming.core.write.orders import (
     AttachedAs,
     aborts_before_grant,
@@ -93,9 +94,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._memory = memory
         self._sessions: dict[int, _Session] = {}
         self._unanswered_bytes = 0
-        self._credit_bytes = CREDIT_BYTES
+        self._usual_bytes = usual_credit(CREDIT_BYTES, queue_bytes=leader.settings.queue_bytes)
+        self._credit_bytes = self._usual_bytes
         # The credit is reviewed at each response that leaves more than this unanswered.
-        self._reviewed_from_bytes = CREDIT_BYTES // 2
+        self._reviewed_from_bytes = self._usual_bytes // 2
         self._answered = asyncio.Event()
         self._is_closing = False
         self._is_queued = False
@@ -110,7 +112,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         """Serve until the stream ends."""
         settings = self._leader.settings
         ready = frames.ProduceReady(
-            credit_bytes=CREDIT_BYTES,
+            credit_bytes=self._usual_bytes,
             rate_bytes_s=self._leader.rate.frame_value,
             batch_max_bytes=settings.batch_max_bytes,
             message_max_bytes=settings.message_max_bytes,
@@ -253,7 +255,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             if self._unanswered_bytes > self._reviewed_from_bytes:
                 self._review_credit()
             self._outbox.put(say() if refusal is None else _refused(session, sequence, refusal))
-            if self._unanswered_bytes + cost > CREDIT_BYTES:
+            if self._unanswered_bytes + cost > self._usual_bytes:
                 self._answered.set()
             if self._is_closing:
                 self._close_if_answered()
@@ -264,11 +266,11 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         """Tell the client if its credit has changed [C900]."""
         leader = self._leader
         credit_bytes = leader.credits.review(
-            self._client, self._unanswered_bytes, CREDIT_BYTES,
+            self._client, self._unanswered_bytes, self._usual_bytes,
             written_bytes=leader.written_bytes, is_slowed=bool(leader.rate.frame_value),
         )  # fmt: skip
-        self._reviewed_from_bytes = CREDIT_BYTES // 2 if credit_bytes is None else -1
-        if by_bytes := (credit_bytes or CREDIT_BYTES) - self._credit_bytes:
+        self._reviewed_from_bytes = self._usual_bytes // 2 if credit_bytes is None else -1
+        if by_bytes := (credit_bytes or self._usual_bytes) - self._credit_bytes:
             self._credit_bytes += by_bytes
             self._outbox.put(frames.Credit(size_bytes=by_bytes))
 
