@@ -38,6 +38,9 @@ class ShardProducer(PartitionProducer):
         type_: str | None,
     ) -> Item:
         """See ``Producer``."""
+        # This is the hot path of ``submit``, and has no key to check.
+        if type(payload) is bytes and key is None and properties is None and type_ is None:
+            return payload
         item = super().message(payload, key, properties, type_)
         # A message that is sent in pieces does not pass ``check_batch``.
         if self._is_large(item):
