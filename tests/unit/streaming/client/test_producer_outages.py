@@ -96,10 +96,14 @@ async def test_other_producers_end(how):
 @on_virtual_time
 async def test_many_requests_share_a_producer_through_outages(seed):
     async def outages():
-        for way in [(CLIENT, name) for name in NAMES] + [(name, CLIENT) for name in NAMES]:
-            town.network.hold(*way)
-            await town.nemesis(client, 3)
-            town.network.release(*way)
+        # With some seeds, the first outages leave no send in doubt.
+        for _ in range(5):
+            for way in [(CLIENT, name) for name in NAMES] + [(name, CLIENT) for name in NAMES]:
+                town.network.hold(*way)
+                await town.nemesis(client, 3)
+                town.network.release(*way)
+            if any(isinstance(one.exception(), OutcomeUnknown) for one in sends if one.done()):
+                return
 
     async with a_town(seed, timeout_s=1.5) as (town, client):
         await asyncio.sleep(5)
