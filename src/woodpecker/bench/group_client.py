@@ -10,6 +10,8 @@ from itertools import count
 from typing import Any
 
 from woodpecker.bench.company.tenants import commit_request
+from woodpecker.bench.error_codes import check
+from woodpecker.bench.membership import Membership
 from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.codec.kafka_records import TRANSACTIONAL, Record, pack
 from woodpecker.errors import Unavailable
@@ -35,56 +37,36 @@ class GroupClient:
     def __init__(self, broker: KafkaClient, topic: str, name: str) -> None:
         self._ask, self._topic, self._name = broker.ask, topic, name
         self._offsets, self._sequences = count(1), count()
-        self._member, self._generation = "", -1
+        self._membership = Membership(name, session_ms=SESSION_MS, rebalance_ms=SESSION_MS)
         self._producer = self._epoch = -1
 
     async def find_coordinators(self) -> None:
         """Ask for both coordinators, which makes Kafka create their topics."""
         for kind in (0, 1):
             request = groups_api.FindCoordinatorRequest(key=self._name, key_type=kind)
-            _check((await self._ask(request)).error_code)
+            check((await self._ask(request)).error_code)
 
     async def join(self) -> None:
         """Join the group, and register the transactional id."""
-        while self._generation < 0:
-            joined = await self._ask(
-                groups_api.JoinGroupRequest(
-                    group_id=self._name,
-                    session_timeout_ms=SESSION_MS,
-                    rebalance_timeout_ms=SESSION_MS,
-                    member_id=self._member,
-                    protocol_type="consumer",
-                    protocols=[groups_api.Protocol(name="range", metadata=bytes(10))],
-                )
-            )
-            if joined.error_code != Error.MEMBER_ID_REQUIRED:
-                _check(joined.error_code)
-            self._member, self._generation = joined.member_id, joined.generation_id
-        sync = groups_api.SyncGroupRequest(
-            group_id=self._name, generation_id=self._generation, member_id=self._member
-        )
-        _check((await self._ask(sync)).error_code)
+        await self._membership.join(self._ask)
         await self.register()
 
     async def register(self) -> None:
         """Register the transactional id."""
         init = InitProducerIdRequest(transactional_id=self._name, transaction_timeout_ms=SESSION_MS)
         producer = await self._ask(init)
-        _check(producer.error_code)
+        check(producer.error_code)
         self._producer, self._epoch = producer.producer_id, producer.producer_epoch
 
     async def heartbeat(self) -> None:
         """Send a heartbeat as the group's member."""
-        request = groups_api.HeartbeatRequest(
-            group_id=self._name, generation_id=self._generation, member_id=self._member
-        )
-        _check((await self._ask(request)).error_code)
+        check((await self._ask(self._membership.heartbeat_request())).error_code)
 
     async def commit(self, group: str = "", partitions: int = PARTITIONS) -> None:
         """Commit an offset for each of the first partitions."""
         group = group or f"{self._name}-offsets"
         request = commit_request(group, self._topic, next(self._offsets), partitions)
-        _check((await self._ask(request)).topics[0].partitions[0].error_code)
+        check((await self._ask(request)).topics[0].partitions[0].error_code)
 
     async def transact(self, partition: int = 0, value: bytes = b"") -> None:
         """Do one step of an exactly-once application. Without ``value``, it produces nothing."""
@@ -104,7 +86,7 @@ class GroupClient:
             (added,) = (await self._ask(add)).results_by_topic_v3_and_below
             code = added.results_by_partition[0].partition_error_code
             if code != Error.CONCURRENT_TRANSACTIONS:
-                _check(code)
+                check(code)
                 break
             # Kafka answers a commit before it has written the markers. Without a growing pause,
             # the retries of so many clients would keep it from writing them.
@@ -112,12 +94,12 @@ class GroupClient:
         if value:
             await self._produce(partition, value)
         group = f"{name}-offsets"
-        _check((await self._ask(api.AddOffsetsToTxnRequest(group_id=group, **ids))).error_code)
+        check((await self._ask(api.AddOffsetsToTxnRequest(group_id=group, **ids))).error_code)
         offset = api.TxnCommittedPartition(partition_index=0, committed_offset=next(self._offsets))
         topics = [api.TxnCommittedTopic(name=self._topic, partitions=[offset])]
         commit = api.TxnOffsetCommitRequest(group_id=group, topics=topics, **ids)
-        _check((await self._ask(commit)).topics[0].partitions[0].error_code)
-        _check((await self._ask(api.EndTxnRequest(committed=True, **ids))).error_code)
+        check((await self._ask(commit)).topics[0].partitions[0].error_code)
+        check((await self._ask(api.EndTxnRequest(committed=True, **ids))).error_code)
 
     async def _produce(self, partition: int, value: bytes) -> None:
         batch = bytearray(pack([Record(0, int(time.time() * 1000), None, value)], base_offset=0))
@@ -133,7 +115,7 @@ class GroupClient:
             timeout_ms=SESSION_MS,
             topic_data=[ProduceTopic(name=self._topic, partition_data=data)],
         )
-        _check((await self._ask(request)).responses[0].partition_responses[0].error_code)
+        check((await self._ask(request)).responses[0].partition_responses[0].error_code)
 
 
 async def patiently(step: Callable[[], Awaitable[None]]) -> None:
@@ -146,8 +128,3 @@ async def patiently(step: Callable[[], Awaitable[None]]) -> None:
             if now() > until:
                 raise
         await asyncio.sleep(AGAIN_S)
-
-
-def _check(error_code: int) -> None:
-    if error_code:
-        raise Unavailable(f"the server has answered {Error(error_code).name}")

@@ -7,7 +7,8 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import closing, suppress
 
-from woodpecker.bench.fleet.connection import Client, check
+from woodpecker.bench.error_codes import check
+from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.consumer import BATCH, follow
 from woodpecker.bench.fleet.plan import BUSY, STAMP, Site, body_of
 from woodpecker.bench.report import FAILED, Row

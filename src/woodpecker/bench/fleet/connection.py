@@ -13,10 +13,10 @@ from collections import deque
 from functools import cache, lru_cache
 from typing import Any, cast
 
+from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet.plan import Site
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire.apis import APIS
-from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.kafka.wire.session_api import (
     ApiVersionsRequest,
@@ -28,7 +28,7 @@ from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 Address = tuple[str, int]
 
 # These are the defaults of Kafka's Java client.
-CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S = 10.0, 30.0
+CONNECT_TIMEOUT_S, REQUEST_TIMEOUT_S, JOIN_MARGIN_S = 10.0, 30.0, 5.0
 FIRST_BACKOFF_S, LONGEST_BACKOFF_S = 0.1, 1.0
 # With thousands of handshakes at once, this process itself would make all of them time out.
 _HANDSHAKES = asyncio.Semaphore(256)
@@ -45,17 +45,6 @@ def response_in(data: bytes, kind: type) -> Any:  # noqa: ANN401  any message
     """Decode the response to a request of this kind."""
     api = _BY_REQUEST[kind]
     return read_response(api, api.usual, memoryview(data))
-
-
-def name_of(code: int) -> str:
-    """Return the name of an error code."""
-    return next((error.name for error in Error if error == code), f"error {code}")
-
-
-def check(code: int) -> None:
-    """Raises: Unavailable: the code is that of an error."""
-    if code:
-        raise Unavailable(f"the server has answered {name_of(code)}")
 
 
 API_VERSIONS = frame_of(
@@ -85,8 +74,11 @@ class Connection(asyncio.Protocol):
             self._timer = self._loop.call_later(min(timeout_s, REQUEST_TIMEOUT_S), self._watch)
         return response
 
-    async def ask(self, request: object, timeout_s: float = REQUEST_TIMEOUT_S) -> Any:  # noqa: ANN401  any message
+    async def ask(self, request: object) -> Any:  # noqa: ANN401  any message
         """Send a request, and return its response."""
+        # A join is answered only once the whole group has joined.
+        rebalance_s = getattr(request, "rebalance_timeout_ms", 0) / 1000
+        timeout_s = max(REQUEST_TIMEOUT_S, rebalance_s + JOIN_MARGIN_S)
         return response_in(await self.send(frame_of(request), timeout_s), type(request))
 
     def close(self) -> None:

@@ -7,16 +7,17 @@ import struct
 from collections import defaultdict
 from collections.abc import Callable
 
+from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet.connection import (
     Address,
     Backoff,
     Client,
     Connection,
-    check,
     frame_of,
     response_in,
 )
 from woodpecker.bench.fleet.plan import Progress
+from woodpecker.bench.membership import Membership
 from woodpecker.errors import Unavailable
 from woodpecker.host.machine import now
 from woodpecker.kafka.wire import groups_api as groups
@@ -26,7 +27,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 
 # These are the defaults of Kafka's Java client.
 WAIT_MS, PARTITION_BYTES, FETCH_BYTES = 500, 1 << 20, 50 << 20
-HEARTBEAT_S, COMMIT_S, SESSION_S, REBALANCE_S = 3.0, 5.0, 45.0, 300.0
+HEARTBEAT_S, COMMIT_S, SESSION_MS, REBALANCE_MS = 3.0, 5.0, 45_000, 300_000
 # Of a batch's header: the first offset, the length of what follows that field, and the count.
 BATCH, LENGTH_FROM = struct.Struct(">qi45xi"), 12
 _NO_USER_DATA = struct.pack(">i", -1)
@@ -101,7 +102,13 @@ class GroupMember:
 
     def __init__(self, client: Client, group: str, take: Take, progress: Progress) -> None:
         self._client, self._group, self._take, self._progress = client, group, take, progress
-        self._member, self._generation = "", -1
+        name = client.topic.encode()
+        # A subscription and an assignment both begin with their version and a list of one topic.
+        self._prefix = struct.pack(">hih", 0, 1, len(name)) + name
+        protocol = groups.Protocol(name="roundrobin", metadata=self._prefix + _NO_USER_DATA)
+        self._membership = Membership(
+            group, session_ms=SESSION_MS, rebalance_ms=REBALANCE_MS, protocol=protocol
+        )
         self._positions: dict[int, int] = {}
         self._committed: dict[int, int] = {}
         self._following: asyncio.Task[None] | None = None
@@ -119,7 +126,7 @@ class GroupMember:
                             await self._join(coordinator)
                         await self._stay(coordinator)
                 except Unavailable:
-                    if now() - self._heard_at > SESSION_S:
+                    if now() - self._heard_at > SESSION_MS / 1000:
                         await self._stop_following(is_lost=True)
                     await self._backoff.wait()
         finally:
@@ -133,45 +140,18 @@ class GroupMember:
         return await self._client.connection("group", (found.host, found.port))
 
     async def _join(self, coordinator: Connection) -> None:
-        name = self._client.topic.encode()
-        # A subscription and an assignment both begin with their version and a list of one topic.
-        topic = struct.pack(">hih", 0, 1, len(name)) + name
-        joined = await self._ask_to_join(coordinator, topic + _NO_USER_DATA)
-        self._generation, assignments = joined.generation_id, []
-        partitions = range(len(await self._client.leaders()) if joined.members else 0)
-        for number, member in enumerate(sorted(one.member_id for one in joined.members)):
-            share = partitions[number :: len(joined.members)]
-            data = topic + struct.pack(f">i{len(share)}i", len(share), *share) + _NO_USER_DATA
-            assignments.append(groups.SyncedAssignment(member_id=member, assignment=data))
-        sync = groups.SyncGroupRequest(
-            group_id=self._group,
-            generation_id=self._generation,
-            member_id=self._member,
-            assignments=assignments,
-        )
-        synced = await coordinator.ask(sync)
-        check(synced.error_code)
-        own = [one for (one,) in struct.iter_unpack(">i", synced.assignment[len(topic) + 4 : -4])]
+        joined = await self._membership.join(coordinator.ask, self._assign)
+        numbers = joined.assignment[len(self._prefix) + 4 : -len(_NO_USER_DATA)]
+        own = [one for (one,) in struct.iter_unpack(">i", numbers)]
         await self._start_following(coordinator, own)
 
-    async def _ask_to_join(
-        self, coordinator: Connection, subscription: bytes
-    ) -> groups.JoinGroupResponse:
-        while True:
-            request = groups.JoinGroupRequest(
-                group_id=self._group,
-                session_timeout_ms=int(SESSION_S * 1000),
-                rebalance_timeout_ms=int(REBALANCE_S * 1000),
-                member_id=self._member,
-                protocol_type="consumer",
-                protocols=[groups.Protocol(name="roundrobin", metadata=subscription)],
-            )
-            joined: groups.JoinGroupResponse = await coordinator.ask(request, REBALANCE_S + 5)
-            is_unknown = joined.error_code == Error.UNKNOWN_MEMBER_ID
-            self._member = "" if is_unknown else joined.member_id or self._member
-            if joined.error_code != Error.MEMBER_ID_REQUIRED:
-                check(joined.error_code)
-                return joined
+    async def _assign(self, group_size: int) -> list[bytes]:
+        partitions = range(len(await self._client.leaders()))
+        shares = (partitions[number::group_size] for number in range(group_size))
+        return [
+            self._prefix + struct.pack(f">i{len(share)}i", len(share), *share) + _NO_USER_DATA
+            for share in shares
+        ]
 
     async def _start_following(self, coordinator: Connection, partitions: list[int]) -> None:
         topics = [groups.OffsetFetchTopic(name=self._client.topic, partition_indexes=partitions)]
@@ -196,9 +176,7 @@ class GroupMember:
 
     async def _stay(self, coordinator: Connection) -> None:
         """Send heartbeats and commits, until the member has to join again."""
-        request = groups.HeartbeatRequest(
-            group_id=self._group, generation_id=self._generation, member_id=self._member
-        )
+        request = self._membership.heartbeat_request()
         frame, commit_at = frame_of(request), now() + COMMIT_S
         while not (code := response_in(await coordinator.send(frame), type(request)).error_code):
             self._heard_at = now()
@@ -216,18 +194,9 @@ class GroupMember:
             check(code)
 
     async def _commit(self, coordinator: Connection) -> None:
-        moved = [
-            groups.CommittedPartition(partition_index=partition, committed_offset=offset)
-            for partition, offset in self._positions.items() - self._committed.items()
-        ]
-        if moved:
-            request = groups.OffsetCommitRequest(
-                group_id=self._group,
-                generation_id_or_member_epoch=self._generation,
-                member_id=self._member,
-                topics=[groups.CommittedTopic(name=self._client.topic, partitions=moved)],
-            )
+        if moved := dict(self._positions.items() - self._committed.items()):
+            request = self._membership.commit_request(self._client.topic, moved)
             # After an error, the next heartbeat tells what to do, and the next commit tries again.
             (topic,) = (await coordinator.ask(request)).topics
             if not any(one.error_code for one in topic.partitions):
-                self._committed |= {one.partition_index: one.committed_offset for one in moved}
+                self._committed |= moved

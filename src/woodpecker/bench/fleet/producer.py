@@ -10,14 +10,13 @@ from collections import defaultdict
 from functools import cache, partial
 from typing import NamedTuple
 
+from woodpecker.bench.error_codes import check, name_of
 from woodpecker.bench.fleet.connection import (
     REQUEST_TIMEOUT_S,
     Backoff,
     Client,
     Connection,
-    check,
     frame_of,
-    name_of,
     response_in,
 )
 from woodpecker.bench.fleet.plan import STAMP, Job, Progress, body_of

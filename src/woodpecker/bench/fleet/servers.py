@@ -16,8 +16,9 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet import plan as plans
-from woodpecker.bench.fleet.connection import Client, check
+from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.plan import Fleet, FleetPlan, Site
 from woodpecker.bench.group_client import patiently
 from woodpecker.bench.peers.base import client_library

@@ -1,32 +1,25 @@
-"""How long other clients wait while a large group forms, or while half of a group leaves.
-
-To measure an older release, run this file with that release's Python: ``python -P FILE``.
-"""
+"""How long other clients wait while a large group forms, or while half of a group leaves."""
 
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from tempfile import gettempdir
 from typing import Any
 
 from woodpecker.bench.append import Say
-from woodpecker.bench.company.tenants import commit_request
 from woodpecker.bench.distant.server import DistantServer, distant_server
-from woodpecker.bench.distant.topics import FULL_SECONDS, scaled
+from woodpecker.bench.distant.topics import scaled
+from woodpecker.bench.error_codes import check
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.group_client import SESSION_MS, GroupClient, patiently
+from woodpecker.bench.membership import Membership, must_join
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import make_topic
-from woodpecker.errors import Unavailable
 from woodpecker.host.machine import cpu_seconds_of, now, raise_open_files_limit
 from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
-from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.runtime.waves import together
 
@@ -39,78 +32,43 @@ class _Member:
 
     def __init__(self, client: KafkaClient, group: str, topic: str) -> None:
         self._ask, self._group, self._topic = client.ask, group, topic
-        self._id, self._generation = "", 0
+        self._classic = Membership(group, session_ms=SESSION_MS, rebalance_ms=SESSION_MS)
+        self._id, self._epoch = "", 0  # in the consumer protocol
         self._owned: Sequence[Any] = ()
 
     @property
     def partition_count(self) -> int:
         return sum(len(one.partitions) for one in self._owned)
 
-    def _who(self) -> dict[str, Any]:
-        return {"group_id": self._group, "generation_id": self._generation, "member_id": self._id}
-
     async def join(self) -> int:
         """Join in the classic protocol. Return the group's size to its leader, and else 0."""
-        while True:
-            joined = await self._ask(
-                groups_api.JoinGroupRequest(
-                    group_id=self._group,
-                    session_timeout_ms=SESSION_MS,
-                    rebalance_timeout_ms=SESSION_MS,
-                    member_id=self._id,
-                    protocol_type="consumer",
-                    protocols=[groups_api.Protocol(name="range", metadata=bytes(10))],
-                )
-            )
-            self._id, self._generation = joined.member_id, joined.generation_id
-            if _must_join(joined.error_code):
-                continue
-            parts = [
-                groups_api.SyncedAssignment(member_id=one.member_id, assignment=bytes(10))
-                for one in joined.members
-            ]
-            synced = await self._ask(groups_api.SyncGroupRequest(assignments=parts, **self._who()))
-            if not _must_join(synced.error_code):
-                return len(parts)
+        return (await self._classic.join(self._ask)).group_size
 
     async def must_join(self) -> bool:
-        return _must_join((await self._ask(groups_api.HeartbeatRequest(**self._who()))).error_code)
+        return must_join((await self._ask(self._classic.heartbeat_request())).error_code)
 
     async def commit(self) -> None:
-        request = commit_request(self._group, self._topic, 1, 1)
-        request.member_id, request.generation_id_or_member_epoch = self._id, self._generation
-        _check((await self._ask(request)).topics[0].partitions[0].error_code)
+        request = self._classic.commit_request(self._topic, {0: 1})
+        check((await self._ask(request)).topics[0].partitions[0].error_code)
 
     async def leave(self) -> None:
-        request = groups_api.LeaveGroupRequest(group_id=self._group, member_id=self._id)
-        _check((await self._ask(request, 1)).error_code)
+        check((await self._ask(self._classic.leave_request(), 1)).error_code)
 
     async def consumer_heartbeat(self) -> None:
         """Join or continue in the consumer protocol, and confirm the last assignment."""
         request = ConsumerHeartbeatRequest(
             group_id=self._group,
             member_id=self._id,
-            member_epoch=self._generation,
+            member_epoch=self._epoch,
             topic_partitions=self._owned,
         )
-        if not self._generation:
+        if not self._epoch:
             request.subscribed_topic_names, request.rebalance_timeout_ms = [self._topic], SESSION_MS
         answer = await self._ask(request, 0)
-        _check(answer.error_code)
-        self._id, self._generation = answer.member_id, answer.member_epoch
+        check(answer.error_code)
+        self._id, self._epoch = answer.member_id, answer.member_epoch
         if answer.assignment is not None:
             self._owned = answer.assignment.topic_partitions
-
-
-def _check(error_code: int) -> None:
-    if error_code:
-        raise Unavailable(f"a group member was answered with {Error(error_code).name}")
-
-
-def _must_join(error_code: int) -> bool:
-    if error_code not in (Error.MEMBER_ID_REQUIRED, Error.REBALANCE_IN_PROGRESS):
-        _check(error_code)
-    return bool(error_code)
 
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
@@ -209,8 +167,3 @@ async def _longest_s(server: DistantServer, is_over: Callable[[], bool]) -> floa
             longest_s = max(longest_s, now() - begin)
             await asyncio.sleep(PROBE_S)
     return longest_s
-
-
-if __name__ == "__main__":
-    rows = asyncio.run(measure(gettempdir(), Plan(pairs=1, seconds=FULL_SECONDS), lambda _: None))
-    sys.stdout.writelines(f"{one.line()}\n" for one in rows)
