@@ -30,7 +30,6 @@ RECORD, JOURNAL_FILE = "tests/last_release_run.txt", "tests/release_journal.json
 FIRST = {"partial", "exhaustive", "growth", "property", "simulation", "stateful"}
 ROTATING = ("tests/combinations/day/", "tests/faults/partial/")
 BENCHMARKS = (
-    "tests/costs/coordination/",
     "tests/costs/lasting/",
     "tests/integration/bench/",
     "tests/kafka/test_bench.py",

@@ -98,6 +98,25 @@ async def test_offsets_are_committed_and_fetched_while_the_coordinator_is_silent
 
 
 @on_virtual_time
+async def test_commits_continue_while_the_coordinator_is_frozen_for_half_a_minute():
+    async with a_cluster() as cluster:
+        home, _ = await prepared(cluster)
+        site = cluster.head.site
+        site.on_objects.is_away = site.on_metadata.is_away = True
+        for name in cluster.brokers:
+            cluster.cut(name, HEAD)
+        for offset in range(2, 62):
+            # The time is virtual.
+            async with asyncio.timeout(3):
+                assert await commit(home, offset) == {Error.NONE}
+            await asyncio.sleep(0.5)
+        site.on_objects.is_away = site.on_metadata.is_away = False
+        for name in cluster.brokers:
+            cluster.mend(name, HEAD)
+        assert await offsets(home) == [61, 61]
+
+
+@on_virtual_time
 async def test_a_commit_waits_for_a_slow_coordinator_if_the_store_fails(monkeypatch):
     async def unreachable(name):
         raise Unavailable("etcd is down")
