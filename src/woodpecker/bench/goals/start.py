@@ -1,11 +1,12 @@
-"""The CPU time that a short command takes from its start to its exit."""
+"""The CPU time that a server takes to start, and that a short command takes until its exit."""
 
 from __future__ import annotations
 
 import asyncio
 import resource
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -22,7 +23,9 @@ from woodpecker.bench.processes import (
 )
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import WOODPECKER
+from woodpecker.host.machine import cpu_seconds_of
 
+UP = Goal("`woodpecker up` until its first channel exists, CPU time", None, " ms")
 HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")
 BY_STORE = Goal("`woodpecker channel list` with `--store`, CPU time", 800, " ms")
 BY_ADDRESS = Goal("`woodpecker channel list` with the service's address, CPU time", 800, " ms")
@@ -33,27 +36,41 @@ RUNS_PER_PAIR = 3
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
     """Run each command several times against one service, beside an empty Python program."""
     runs = RUNS_PER_PAIR * plan.pairs
+    say("starting a first server, which compiles the bytecode")
+    async with _server(base):
+        pass
+    async with _server(base) as (pid, store, address):
+        started = Found(goal=UP, value=1000 * cpu_seconds_of(pid))
+        say("starting commands")
+        empty = await _median_ms([sys.executable, "-c", ""], {}, runs)
+        commands = [
+            Found(
+                goal=goal,
+                value=await _median_ms([*WOODPECKER, *words], variables, runs),
+                limit=f"an empty Python program: {empty:.0f} ms",
+            )
+            for goal, words, variables in (
+                (HELP, ["--help"], {}),
+                (BY_STORE, ["channel", "list", "--store", store], {}),
+                (BY_ADDRESS, ["channel", "list"], address),
+            )
+        ]
+    return [*commands, started]
+
+
+@asynccontextmanager
+async def _server(base: str) -> AsyncIterator[tuple[int, str, Mapping[str, str]]]:
+    """Yield a new server's process id, its store, and the variable that has its address."""
     with TemporaryDirectory(dir=base) as directory:
         store, port = str(Path(directory, "store")), free_port()
-        up = [*WOODPECKER, "up", "--store", store, "--port", str(port), "--kafka", "off"]
+        # An installed package has its bytecode.
+        up = ["env", "PYTHONDONTWRITEBYTECODE=", *WOODPECKER, "up", "--store", store]
+        up += ["--port", str(port), "--kafka", "off"]
         address = {"WOODPECKER_STREAMING_ADDRESS": f"{HOST}:{port}"}
-        async with serving(up, port, Path(directory, "up.log")):
-            say("starting commands")
+        async with serving(up, port, Path(directory, "up.log")) as server:
             # This waits until the service answers, which it does once the store names it.
             await _cpu_ms([*WOODPECKER, "channel", "create", "orders"], address)
-            empty = await _median_ms([sys.executable, "-c", ""], {}, runs)
-            return [
-                Found(
-                    goal=goal,
-                    value=await _median_ms([*WOODPECKER, *words], variables, runs),
-                    limit=f"an empty Python program: {empty:.0f} ms",
-                )
-                for goal, words, variables in (
-                    (HELP, ["--help"], {}),
-                    (BY_STORE, ["channel", "list", "--store", store], {}),
-                    (BY_ADDRESS, ["channel", "list"], address),
-                )
-            ]
+            yield server.pid, store, address
 
 
 async def _median_ms(argv: Sequence[str], variables: Mapping[str, str], runs: int) -> float:
