@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 from tests.unit.streaming.test_colon_names import read, send, service
 
-from woodpecker.errors import InvalidRequest, Overloaded
+from woodpecker.errors import InvalidRequest, NotWritten, Overloaded
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -122,6 +122,21 @@ async def test_a_broadcast_over_the_stored_bytes_reaches_none_of_its_targets():
         await asyncio.sleep(2)
         await admin.broadcast(["other", "q"], b"more", key="c")
         assert await read(other) == [b"more"]
+
+
+@on_virtual_time
+async def test_a_call_that_times_out_behind_a_refused_one_names_the_quota():
+    async with limited("q", bytes_s=1_000) as (_, admin):
+        channel = await admin.create_channel("q")
+        await send(channel, bytes(200_000))
+        async with channel.producer() as producer:
+            calls = [producer.send_many([bytes(50_000)]) for _ in range(3)]
+            errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert [type(error) for error in errors] == [Overloaded, NotWritten, NotWritten]
+        cause = str(errors[0]).partition("within 60 s: ")[2]
+        assert "quota" in cause
+        for error in errors[1:]:
+            assert str(error).endswith(f"an earlier batch was refused: {cause}")
 
 
 @on_virtual_time

@@ -64,13 +64,22 @@ def _cause(refusal: Refusal) -> str:
     return text.removesuffix("; nothing was done")
 
 
-def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> WoodpeckerError:
-    """Of a batch whose deadline has passed, and every sending of which was refused."""
+def unwritten(
+    refusal: Refusal | None, what: str, timeout_ms: int, obstacle: Refusal | None = None
+) -> WoodpeckerError:
+    """Of a batch whose deadline has passed, and every sending of which was refused.
+
+    Args:
+        obstacle: the last refusal other than GAP that a batch of the same session received.
+    """
     late = f"{what}: not written within {timeout_ms / 1000:g} s"
     if refusal is None:
         return NotWritten(f"{late}: the channel's leader was busy or missing; send it again")
     if refusal.kind is ErrorCode.LATER:
         return Overloaded(f"{late}: {refusal.message}")
+    # The text of a GAP gives sequence numbers, which tell the caller nothing.
+    if refusal.kind is ErrorCode.GAP and obstacle is not None:
+        return NotWritten(f"{late}, because an earlier batch was refused: {_cause(obstacle)}")
     return NotWritten(f"{late}: {_cause(refusal)}; send it again")
 
 

@@ -378,6 +378,8 @@ class ProduceLane:
         )  # fmt: skip
         if draft is None:
             return
+        if refusal.kind is not ErrorCode.GAP and not draft.ephemeral:
+            session.obstacle = refusal
         self._wake(session)
         match verdict:
             case BatchVerdict.DROP:

@@ -133,6 +133,7 @@ class ProducerSession:
         ended_by: the error that every later call raises, or None while the session is open.
         wake: tells its present lane that it may have something to send.
         credit_bytes: its part of the stream's credit, when it last got an ack.
+        obstacle: the last refusal other than GAP, which is why later batches get GAP.
     """
 
     def __init__(
@@ -157,6 +158,7 @@ class ProducerSession:
         self.window = InFlightWindow()
         self.room = ByteSemaphore(QUEUE_BYTES)
         self.credit_bytes = 0
+        self.obstacle: Refusal | None = None
         self._follows_credit = True
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
@@ -377,7 +379,8 @@ class ProducerSession:
                 self._report(draft, unknown(met, self.what))
         late, is_unknown = self.window.late(now_ms)
         for draft in late:
-            self.fail(draft, unwritten(draft.refusal or met, self.what, self._env.timeout_ms))
+            refusal = draft.refusal or met
+            self.fail(draft, unwritten(refusal, self.what, self._env.timeout_ms, self.obstacle))
         if is_unknown:
             self.end(met)
         elif late:
