@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.core.archive.pacing import GENTLE_SHARE, SHORTEST_STEP_MS, Work
 from woodpecker.streaming.node.archive.pace import ArchiveBudget, ArchivePace, Debt
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -41,3 +41,23 @@ async def test_all_tasks_of_a_kind_share_the_time_that_their_debt_allows(is_busy
         begun_ms = runtime.monotonic_ms()
         await asyncio.gather(work(kind), work(kind), work(kind))
         assert 1500 / (runtime.monotonic_ms() - begun_ms) == pytest.approx(share, rel=0.02)
+
+
+@on_virtual_time
+async def test_tiny_pieces_of_gentle_work_share_a_step(monkeypatch):
+    runtime, budget, now_ms, rests = VirtualRuntime(), ArchiveBudget(DEFAULTS), 0.0, []
+
+    async def sleep_ms(delay_ms):
+        nonlocal now_ms
+        now_ms += delay_ms
+        rests.append(delay_ms)
+
+    monkeypatch.setattr(runtime, "monotonic_ms", lambda: now_ms)
+    monkeypatch.setattr(runtime, "sleep_ms", sleep_ms)
+    budget.note_producer(float("inf"))
+    pace = ArchivePace(runtime, budget, Work.COPYING)
+    for _ in range(161):
+        now_ms += SHORTEST_STEP_MS / 8
+        await pace.rest()
+    assert len(rests) == 21
+    assert 20 * SHORTEST_STEP_MS / now_ms == pytest.approx(GENTLE_SHARE, rel=0.02)

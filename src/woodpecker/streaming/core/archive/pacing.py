@@ -21,6 +21,8 @@ from woodpecker.streaming.settings import StreamSettings
 
 GENTLE_SHARE = 0.1
 IDLE_SHARE = 0.8  # the least while no producer is active
+# Each step also costs an iteration of the event loop, which would rival the work of a shorter one.
+SHORTEST_STEP_MS = 0.25
 LONGEST_STEP_MS, LONGEST_QUEUED_STEP_MS = 4.0, 20.0
 # Between these times before an eviction, the share of copying rises from its least to its most.
 CALM_MS, URGENT_MS = 1_500.0, 500.0
@@ -79,7 +81,8 @@ def allowance(
     share = _share(work, debts, settings, left_ms)
     if work is not Work.COPYING:
         share = min(share, 1 - _share(Work.COPYING, debts, settings, left_ms))
-    step_ms = LONGEST_STEP_MS * max(share - GENTLE_SHARE, 0.0) / (1 - 2 * GENTLE_SHARE)
+    step_ms = LONGEST_STEP_MS * (share - GENTLE_SHARE) / (1 - 2 * GENTLE_SHARE)
+    step_ms = max(step_ms, SHORTEST_STEP_MS)
     return Allowance(share if has_producers else max(share, IDLE_SHARE), step_ms)
 
 
