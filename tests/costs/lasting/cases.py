@@ -31,20 +31,26 @@ class Case:
 
 ROWS, FLOOD = LOADS["rows"], replace(LOADS["keyed"], mb_s=0)
 OWN_LOG, STEADY = replace(ROWS, partitions=1, own_log=True), replace(FLOOD, mb_s=100)
-# A log that is not archived is steady within seconds. The others first free space after 30 s.
+# A log that is not archived is steady within seconds. The others first free space after 30 s, and
+# their last third begins after that.
+ARCHIVED_S, KEEP_BYTES = 60, 2 * 10**9
 CASES = {
     "own-bucket": Case(OWN_LOG, 15, has_anchor=True),
     "own-bucket-submit": Case(replace(OWN_LOG, call="submit"), 15, has_anchor=True),
-    "shards-bucket": Case(ROWS, 36),
+    "shards-bucket": Case(ROWS, ARCHIVED_S, keep_bytes=KEEP_BYTES),
     "own-disk": Case(OWN_LOG, 15, is_on_disk=True),
-    "shards-disk": Case(ROWS, 36, is_on_disk=True),
-    "flood-disk": Case(FLOOD, 36, is_on_disk=True, has_anchor=True),
-    "flood-bucket": Case(FLOOD, 36),
-    "steady-bucket": Case(STEADY, 36),
+    "shards-disk": Case(ROWS, ARCHIVED_S, is_on_disk=True, keep_bytes=KEEP_BYTES),
+    "flood-disk": Case(FLOOD, ARCHIVED_S, is_on_disk=True, has_anchor=True, keep_bytes=KEEP_BYTES),
+    "flood-bucket": Case(FLOOD, ARCHIVED_S, keep_bytes=KEEP_BYTES),
+    "steady-bucket": Case(STEADY, ARCHIVED_S, keep_bytes=KEEP_BYTES),
     "keep-4": Case(replace(FLOOD, partitions=4), 120, is_on_disk=True, keep_bytes=10**10),
     "keep-32": Case(FLOOD, 120, is_on_disk=True, keep_bytes=10**10),
     "wide": Case(replace(FLOOD, partitions=1000), 90, is_on_disk=True),
-    "steady-disk": Case(STEADY, 36, is_on_disk=True),
+    "steady-disk": Case(STEADY, ARCHIVED_S, is_on_disk=True, keep_bytes=KEEP_BYTES),
+    # At these rates every version keeps up, so the quiet topic has the same neighbour in each.
+    "steady-own-disk": Case(replace(OWN_LOG, mb_s=150), 15, is_on_disk=True),
+    "steady-shards-disk": Case(replace(ROWS, mb_s=60), 24, is_on_disk=True),
+    "steady-shards-bucket": Case(replace(ROWS, mb_s=60), 24),
     # A release that joins all slices has joined most of these by the time they are read.
     "catch-up": Case(STEADY, 30, read_s=3, settings="archive_slice_bytes=32000000", shown=READS),
     "ordinary": Case(replace(FLEETS["ordinary"], every_s=5), 15, shown=FLEET),
