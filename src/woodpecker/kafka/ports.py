@@ -492,6 +492,10 @@ class Partitions(Protocol):
         """
 
     @property
+    def writes_objects(self) -> bool:
+        """Whether any of the logs is in mode ``object``, which needs many bytes in flight."""
+
+    @property
     def current(self) -> Mapping[tuple[str, int], Partition]:
         """The open partitions, by topic and index.
 

@@ -7,6 +7,9 @@ connections therefore get equal shares, and leave one more share for a newcomer.
 
 A connection is read again at the latest when its own requests are answered. Only a request that is
 larger than ``OWN_BYTES`` may then have to wait for other connections, before the rest of it is read.
+
+[C904] Where the logs are on disks, a connection may be writing no more than a native stream. That
+keeps a disk busy, and anything more would only queue in front of the other producers' messages.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from woodpecker.streaming.node.memory import MemoryBudget
 WAITING_BYTES, WRITING_BYTES = 96 << 20, 160 << 20
 # A connection that holds no more than this is always read, and is not counted.
 OWN_BYTES = 256 << 10
+DISK_WRITING_BYTES = 16 << 20
 
 
 class Held(NamedTuple):
@@ -33,14 +37,20 @@ class Held(NamedTuple):
 NOTHING = Held()
 
 
-def has_room(own: Held, total: Held, limits: Held, *, most_bytes: int, borrowed_bytes: int) -> bool:
+def has_room(
+    own: Held, total: Held, limits: Held, *, most_bytes: int, borrowed_bytes: int,
+    writes_objects: bool,
+) -> bool:  # fmt: skip
     """Return whether a connection may read more.
 
     Args:
         total: What all connections hold, including this one.
         most_bytes: What one connection may hold, unless the logs have borrowed memory.
         borrowed_bytes: What the logs have borrowed to keep more in flight to a distant bucket.
+        writes_objects: Whether any log is in mode ``object``.
     """
+    if own.writing > DISK_WRITING_BYTES and not writes_objects:
+        return False
     if sum(own) > most_bytes and sum(total) > most_bytes + borrowed_bytes:
         return False
     if own.waiting and own.waiting > limits.waiting - total.waiting:
@@ -52,17 +62,21 @@ class RequestShares:
     """Keeps the sum of what the connections hold, and counts it in the budget of the process.
 
     Args:
-        borrowed_bytes: Returns ``Partitions.borrowed_bytes``.
+        borrowed_bytes, writes_objects: Return those attributes of ``Partitions``.
     """
 
     def __init__(
-        self, memory: MemoryBudget | None = None, borrowed_bytes: Callable[[], int] = int
+        self,
+        memory: MemoryBudget | None = None,
+        borrowed_bytes: Callable[[], int] = int,
+        writes_objects: Callable[[], bool] = lambda: True,
     ) -> None:
         self.total = NOTHING
         self.memory = memory or MemoryBudget()
         scale = min(1.0, self.memory.requests.limit_bytes / (WAITING_BYTES + WRITING_BYTES))
         self._limits = Held(int(scale * WAITING_BYTES), int(scale * WRITING_BYTES))
         self._borrowed_bytes = borrowed_bytes
+        self._writes_objects = writes_objects
         self._held: dict[Hashable, Held] = {}
         self._reserved_bytes = 0
         # These are only measured, because nobody should wait in line for a throttled client.
@@ -85,8 +99,9 @@ class RequestShares:
         self._add(own, self._held.get(connection, NOTHING), borrowed_bytes)
         self._held[connection] = own
         return has_room(
-            own, self.total, self._limits, most_bytes=most_bytes, borrowed_bytes=borrowed_bytes
-        )
+            own, self.total, self._limits, most_bytes=most_bytes, borrowed_bytes=borrowed_bytes,
+            writes_objects=self._writes_objects(),
+        )  # fmt: skip
 
     def release(self, connection: Hashable) -> None:
         """Stop counting a connection."""

@@ -147,7 +147,11 @@ class KafkaServer:
             runtime=self._runtime,
             handlers_for=self._handlers_for,
             refuses_clients=context.has_stepped_aside,
-            budget=RequestShares(context.memory, lambda: context.partitions.borrowed_bytes),
+            budget=RequestShares(
+                context.memory,
+                lambda: context.partitions.borrowed_bytes,
+                lambda: context.partitions.writes_objects,
+            ),
             limit_log=context.limit_log,
             connections=self._connections,
             scheduler=context.scheduler,

@@ -141,6 +141,7 @@ class MemoryLog:
 
     cluster_id = "memory"
     borrowed_bytes = 0
+    writes_objects = True
 
     def __init__(self):
         self.by_name = {}

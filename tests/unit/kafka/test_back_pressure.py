@@ -6,10 +6,11 @@ import asyncio
 import math
 
 import pytest
-from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.service_kit import a_service, batch, produce_request, service_on
 
+from woodpecker import connect
 from woodpecker.errors import Overloaded
-from woodpecker.kafka import connection
+from woodpecker.kafka import connection, request_shares
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
@@ -138,6 +139,21 @@ async def test_connections_share_the_memory_that_the_logs_have_borrowed(monkeypa
         monkeypatch.setattr(PchannelLeader, "borrowed_bytes", 2_000_000)
         assert requests_until_paused(monkeypatch, first, request) == 30
         assert requests_until_paused(monkeypatch, second, request) == 10
+
+
+@pytest.mark.parametrize(("mode", "requests"), [("file", 10), ("object", 30)])
+async def test_a_connection_queues_less_for_a_disk_than_for_a_bucket(
+    monkeypatch, tmp_path, mode, requests
+):
+    monkeypatch.setattr(request_shares, "DISK_WRITING_BYTES", 1_000_000)
+    monkeypatch.setattr(connection, "HELD_MAX_BYTES", 3_000_000)
+    request = produce_request("t", batch(bytes(100_000)))
+    url = tmp_path if mode == "file" else "memory://"
+    async with connect(url, background=False) as store, service_on(store) as service:
+        client = await a_producer(service)
+        assert requests_until_paused(monkeypatch, client, request) == requests
+        assert {(await next_result(client)).error_code for _ in range(requests)} == {0}
+        assert len(await service.read("t")) >= requests
 
 
 @pytest.mark.parametrize(

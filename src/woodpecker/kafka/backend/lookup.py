@@ -82,6 +82,11 @@ class LedPartitions:
         """The memory that the logs of the open partitions have borrowed for their windows."""
         return sum(led.leader.borrowed_bytes for led in self._led.values())
 
+    @property
+    def writes_objects(self) -> bool:
+        """Whether the log of any open partition is in mode ``object``."""
+        return any(led.leader.writes_objects for led in self._led.values())
+
     async def open(self, topic: str, index: int) -> LedPartition:
         """Return the partition if this node leads it. Raises: KafkaRefusal."""
         if (partition := self.current.get((topic, index))) is not None:
