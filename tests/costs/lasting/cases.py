@@ -31,9 +31,9 @@ class Case:
 
 ROWS, FLOOD = LOADS["rows"], replace(LOADS["keyed"], mb_s=0)
 OWN_LOG, STEADY = replace(ROWS, partitions=1, own_log=True), replace(FLOOD, mb_s=100)
-# A log that is not archived is steady within seconds. The others first free space after 30 s, and
-# their last third begins after that.
-ARCHIVED_S, KEEP_BYTES = 60, 2 * 10**9
+# A log that is not archived is steady within seconds. The others free space every 30 s, and their
+# last third includes the second time.
+ARCHIVED_S, KEEP_BYTES = 66, 2 * 10**9
 CASES = {
     "own-bucket": Case(OWN_LOG, 15, has_anchor=True),
     "own-bucket-submit": Case(replace(OWN_LOG, call="submit"), 15, has_anchor=True),
