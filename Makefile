@@ -32,7 +32,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
 .PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short test-times
-.PHONY: servers installed sim hunt mutants kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
+.PHONY: servers installed sim hunt mutants kill-short kill counts check lint proto openapi reference docs figures manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -62,6 +62,7 @@ help:
 	@echo
 	@echo 'Generated files:'
 	@echo '  make docs              build the manual as a site with search, and fail on a broken link'
+	@echo '  make figures           measure the tables of docs/reference/performance.md on an idle machine (ARGS=--help)'
 	@echo '  make proto             regenerate the Python code after a change of a .proto file'
 	@echo '  make openapi           regenerate docs/openapi.json after a change of /api/v1'
 	@echo '  make reference         regenerate docs/reference/python.md after a change of a public signature or docstring'
@@ -217,6 +218,15 @@ reference: $(BASE)
 docs: $(DOCS)
 	@$(BIN)/python tests/docs/build_site.py
 	@echo 'To read it at http://127.0.0.1:8000, run: $(PYTHON) -m http.server -b 127.0.0.1 -d build/site/html'
+
+# The clients of Pulsar and Redis stay outside the environment, so that the tests run as they do in CI.
+PEERS := .cache/peers
+
+$(PEERS): | $(DEV)
+	@$(PIP) install --quiet $(PINS) --target $@ pulsar-client 'redis[hiredis]' $(OR_SAY_PIP)
+
+figures: $(DEV) $(PEERS)
+	@$(BIN)/python -m tests.costs.figures $(ARGS)
 
 manifests: $(DEV)
 	@$(BIN)/python -m tests.docs.manifests

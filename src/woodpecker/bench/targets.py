@@ -1,4 +1,4 @@
-"""``bench targets``, which measures the figures of docs/reference/performance.md with one command.
+"""``bench targets``, which measures single features and compares each with its target.
 
 Each part runs in a process of its own. A process that has used gRPC cannot safely start servers, and
 one part's memory and threads should not count in the next.

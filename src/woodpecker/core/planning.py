@@ -1,6 +1,6 @@
 """Estimates the latency and cost of a planned log in each mode, from a few constants.
 
-The constants are measured or published values (docs/reference/performance.md), and each can be replaced. The
+The constants are measured or published values, and each can be replaced. The
 estimates are for one busy log with evenly spaced entries. They include sealing, but not the requests of readers.
 Costs are in dollars per 30 days.
 """

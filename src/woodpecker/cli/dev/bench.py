@@ -525,7 +525,7 @@ def targets(
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
     ] = False,
 ) -> None:
-    """Measure the figures in `woodpecker docs performance`, and compare them with their targets."""
+    """Measure single features, and compare each with its target. See `woodpecker docs benchmarks`."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
