@@ -197,9 +197,10 @@ async def cost(flags, directory, seconds, _scale):
     return {"usd": cluster.cost, **latencies}
 
 
-def _offered(mb_s):
+def _offered(mb_s, **changes):
     steady = CASES["steady-bucket"]
-    return Lasting(replace(steady, load=replace(steady.load, mb_s=mb_s), seconds=36), "new")
+    load = replace(steady.load, mb_s=mb_s)
+    return Lasting(replace(steady, load=load, seconds=36, **changes), "new")
 
 
 JAVA_TAKES_S = {"kafka": 135, "pulsar": 80}
@@ -215,7 +216,8 @@ PARTS = {
         f"log/{part}": Burst(partial(one_log, part), 15, JAVA_TAKES_S.get(part, 29))
         for part in overview.PARTS
     },
-    "offered/25": _offered(25),
+    # This rate would not fill the topic in time.
+    "offered/25": _offered(25, keep_bytes=None),
     "offered/175": _offered(175),
     "small/all": Burst(small, 4, 205),
     "waits/1": Burst(partial(waits, 1), 5, 60),
