@@ -19,7 +19,9 @@ A ``KeyboardInterrupt`` cancels the waiting call. An interrupted iterator from `
 cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt``.
 
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
-that future, including ``Overloaded``. Do not change a mutable payload until the future is done.
+that future, including ``Overloaded``, so check every future. The logger ``woodpecker.blocking``
+warns of the first failure of each writer or producer, and of the number of failures at ``flush``
+and ``close``. Do not change a mutable payload until the future is done.
 
 The functions of a replica run one at a time in a background thread, and cannot be ``async``.
 
@@ -414,7 +416,7 @@ class LogWriter(Handle):
     def __init__(self, inner: writer_module.LogWriter, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
-        self._inbox = Inbox(portal)
+        self._inbox = Inbox(portal, f"log {inner.name!r}")
 
     def __repr__(self) -> str:
         state = "" if self.ended_by is None else f", ended by {type(self.ended_by).__name__}"
@@ -422,7 +424,6 @@ class LogWriter(Handle):
 
     append = mirror(writer_module.LogWriter.append)
     append_many = mirror(writer_module.LogWriter.append_many)
-    flush = mirror(writer_module.LogWriter.flush)
     ready = mirror(writer_module.LogWriter.ready)
     resolve = mirror(writer_module.LogWriter.resolve)
     still_owner = mirror(writer_module.LogWriter.still_owner)
@@ -482,10 +483,14 @@ class LogWriter(Handle):
         )
         return self._inbox.put(submit)
 
+    def flush(self) -> None:
+        """Wait as in ``woodpecker.LogWriter.flush``, and log how many submits failed."""
+        self._portal.call(self._inbox.report_after(self._inner.flush))
+
     def roll(self) -> None:
         """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
         self._portal.post(self._inner.roll)
 
     def close(self) -> None:
         """Wait for all submitted entries, and close the writer. A second call has no effect."""
-        self._portal.close_handle(self._inner.close)
+        self._portal.close_handle(lambda: self._inbox.report_after(self._inner.close))

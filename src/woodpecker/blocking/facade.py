@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
@@ -12,12 +13,16 @@ from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
 from woodpecker.errors import Closed
+from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.portal import Portal
 
 P = ParamSpec("P")
 T = TypeVar("T")
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
+
+_log = logging.getLogger("woodpecker.blocking")
+_ADVICE = "Check the future of every submit. To avoid Overloaded, call ready() before each submit."
 
 
 class Facade(Protocol[A_co]):
@@ -129,28 +134,28 @@ def _drop(items: AsyncIterator[Any], portal: Portal) -> None:
 
 
 class Inbox:
-    """Queues calls of ``submit`` for the event loop, so that one wake-up serves many of them."""
+    """Queues calls of ``submit`` for the event loop, so that one wake-up serves many of them.
 
-    def __init__(self, portal: Portal) -> None:
+    It logs their failures, because nobody may look at the futures. Raising them in ``flush`` or
+    ``close`` would break the programs that do look.
+    """
+
+    def __init__(self, portal: Portal, what: str) -> None:
         self._portal = portal
-        self._calls: deque[Callable[[], None]] = deque()
+        self._what = what
+        self._calls: deque[tuple[Callable[[], asyncio.Future[Any]], Future[Any]]] = deque()
         self._is_awake = False
+        # Only the loop's thread uses these.
+        self._has_warned = False
+        self._failures = 0
+        self._first_error = ""
 
     def put(self, submit: Callable[[], asyncio.Future[T]]) -> Future[T]:
         """Call ``submit`` in the loop, in FIFO order. The future receives its result or error."""
         result: Future[T] = Future()
-
-        def start() -> None:
-            try:
-                inner = submit()
-            except Exception as error:  # noqa: BLE001  passed to whoever waits for the future
-                result.set_exception(error)
-                return
-            inner.add_done_callback(functools.partial(_pass_on, result))
-
         # Mark the future as running, because a queued call cannot be cancelled.
         result.set_running_or_notify_cancel()
-        self._calls.append(start)
+        self._calls.append((submit, result))
         if not self._is_awake:
             # Set the flag before posting, because the loop may clear it at once.
             self._is_awake = True
@@ -165,13 +170,41 @@ class Inbox:
         # Clear the flag before draining, so that a call that arrives now wakes the loop again.
         self._is_awake = False
         while self._calls:
-            self._calls.popleft()()
+            submit, result = self._calls.popleft()
+            try:
+                inner = submit()
+            except Exception as error:  # noqa: BLE001  passed to whoever waits for the future
+                self._fail(result, error)
+            else:
+                inner.add_done_callback(functools.partial(self._pass_on, result))
 
+    async def report_after(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Run a ``flush`` or ``close``, and log how many calls have failed since the last one."""
+        try:
+            await wait()
+        finally:
+            count, self._failures = self._failures, 0
+            if count:
+                calls = "1 call of submit has" if count == 1 else f"{count} calls of submit have"
+                self._warn(f"{calls} failed, the first with {self._first_error}")
 
-def _pass_on(result: Future[T], inner: asyncio.Future[T]) -> None:
-    if inner.cancelled():
-        result.set_exception(Closed("the client was closed while this call was in progress"))
-    elif error := inner.exception():
+    def _pass_on(self, result: Future[T], inner: asyncio.Future[T]) -> None:
+        if inner.cancelled():
+            self._fail(result, Closed("the client was closed while this call was in progress"))
+        elif error := inner.exception():
+            self._fail(result, error)
+        else:
+            result.set_result(inner.result())
+
+    def _fail(self, result: Future[T], error: BaseException) -> None:
+        if not self._failures:
+            self._first_error = f"{type(error).__name__} ({error})"
+        self._failures += 1
+        # The program may never call flush or close.
+        if not self._has_warned:
+            self._has_warned = True
+            self._warn(f"a submit failed with {self._first_error}")
         result.set_exception(error)
-    else:
-        result.set_result(inner.result())
+
+    def _warn(self, text: str) -> None:
+        log_visibly(_log, logging.WARNING, f"{self._what}: {text}. {_ADVICE}")

@@ -707,7 +707,7 @@ class Producer(Shown, Handle):
     def __init__(self, inner: producer_module.Producer, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
-        self._inbox = Inbox(portal)
+        self._inbox = Inbox(portal, f"channel {inner._info.name!r}")  # noqa: SLF001  not for users
 
     @property
     def name(self) -> str | None:
@@ -725,7 +725,6 @@ class Producer(Shown, Handle):
     send = mirror(producer_module.Producer.send)
     send_many = mirror(producer_module.Producer.send_many)
     delete = mirror(producer_module.Producer.delete)
-    flush = mirror(producer_module.Producer.flush)
     ready = mirror(producer_module.Producer.ready)
 
     def submit(
@@ -746,13 +745,17 @@ class Producer(Shown, Handle):
         )
         return self._inbox.put(submit)
 
+    def flush(self) -> None:
+        """Wait as in ``woodpecker.streaming.Producer.flush``, and log how many submits failed."""
+        self._portal.call(self._inbox.report_after(self._inner.flush))
+
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """Return a transaction for ``with``. See ``woodpecker.streaming.Producer.transaction``."""
         return Transaction(self._inner.transaction(keep_alive_s=keep_alive_s), self._portal)
 
     def close(self) -> None:
         """Wait for all queued messages, and close the producer. A second call has no effect."""
-        self._portal.close_handle(self._inner.close)
+        self._portal.close_handle(lambda: self._inbox.report_after(self._inner.close))
 
 
 class Transaction(Shown):
