@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from woodpecker.core.invalid_option import using_option
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring
@@ -36,8 +37,9 @@ def service_addresses(given: str | Sequence[str]) -> list[str]:
 
     Raises: InvalidRequest: one of them is not ``host:port``.
     """
-    texts = given.split(",") if isinstance(given, str) else given
-    addresses = [text.strip().removeprefix(SCHEME) for text in texts]
+    with using_option("addresses", given, "give 'host:port', or a list of such strings"):
+        texts = given.split(",") if isinstance(given, str) else given
+        addresses = [text.strip().removeprefix(SCHEME) for text in texts]
     for address in addresses:
         parse_address(address, "address of the streaming service")
     return addresses

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import field
 from pathlib import Path
 
+from woodpecker.core.invalid_option import using_option
 from woodpecker.core.text import decode_loosely, decode_secret, lines_of_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
@@ -101,7 +102,7 @@ def make_access(
     return Access(
         secret=_secret(secret) if file is None else read_secret(file),
         secret_file=file,
-        key=_key((key or "").strip(), f"key= or {KEY}") if key_path is None else read_key(key_path),
+        key=_given_key(key) if key_path is None else read_key(key_path),
         key_file=key_path,
         token=token.strip() if isinstance(token, str) else "",
         token_file=None if token_file is None else _file("token_file", token_file),
@@ -144,9 +145,15 @@ def _from_environment(
 def _secret(given: str | bytes | None) -> bytes:
     if given is None:
         return b""
-    return _usable(
-        given.encode(errors="surrogateescape") if isinstance(given, str) else given, "secret="
-    )
+    with using_option("secret", given, "give text or bytes", is_secret=True):
+        return _usable(
+            given.encode(errors="surrogateescape") if isinstance(given, str) else given, "secret="
+        )
+
+
+def _given_key(given: str | None) -> str:
+    with using_option("key", given, "give USER:KEY as a str", is_secret=True):
+        return _key((given or "").strip(), f"key= or {KEY}")
 
 
 def read_secret(path: Path) -> bytes:
@@ -184,7 +191,9 @@ def _usable(secret: bytes, source: str) -> bytes:
 
 
 def _file(name: str, given: PathLike) -> Path:
-    path = expanded(given)
+    # The value may be what the file should contain.
+    with using_option(name, given, "give a file's path as a str or a Path", is_secret=True):
+        path = expanded(given)
     try:
         with path.open("rb"):
             return path

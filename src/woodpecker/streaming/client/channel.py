@@ -15,6 +15,7 @@ from woodpecker.arrow import (
     PayloadForm,
     require_pyarrow,
 )
+from woodpecker.core.invalid_option import InvalidOption
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
@@ -25,6 +26,7 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, Text, TickSignal, as_bytes, as_where
+from woodpecker.streaming.client.options import checked_credit_bytes
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions
 from woodpecker.streaming.client.queues.shared import SharedSubscription
@@ -179,10 +181,14 @@ class Channel(ChannelAdmin):
         Raises:
             InvalidRequest: There is no such partition.
         """
-        if not 0 <= number < self.partitions:
+        try:
+            info = self._layout.partitions[number] if 0 <= number < self.partitions else None
+        except TypeError:
+            raise InvalidOption(f"number={number!r}: give a partition's number as an int") from None
+        if info is None:
             raise InvalidRequest(f"channel {self.name!r} has partitions 0 to {self.partitions - 1}")
         whole = self._layout if self._layout.is_whole else self._whole
-        return Channel(self._env, self._lanes, self._layout.partitions[number], whole=whole)
+        return Channel(self._env, self._lanes, info, whole=whole)
 
     def partition_of(self, key: Text) -> int:
         """Return the number of the partition to which the channel's producers send a key.
@@ -272,7 +278,7 @@ class Channel(ChannelAdmin):
             ticks: Also yield a ``TickSignal`` from time to time. This needs a single partition.
             credit_bytes: How much the server may send ahead. The default is 4 MiB.
         Raises:
-            InvalidRequest: ``start`` or ``end`` is invalid. ``Consumption`` lists the errors during
+            InvalidRequest: An argument is invalid. ``Consumption`` lists the errors during
                 iteration.
         """
         return Consumption.over(
@@ -649,6 +655,7 @@ class Channel(ChannelAdmin):
         first, starts = (EARLIEST, parsed) if isinstance(parsed, dict) else (parsed, None)
         asked = self._asked("earliest", end, where, ticks=ticks)
         asked = replace(asked, start=first, whole=True, steps=steps)
+        credit_bytes = checked_credit_bytes(credit_bytes)
         return ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes, starts=starts)
 
     def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:

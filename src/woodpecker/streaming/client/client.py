@@ -27,6 +27,7 @@ from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, PropertyInput, as_bytes, as_properties
 from woodpecker.streaming.client.modes import check_understood
+from woodpecker.streaming.client.options import checked_timeout_ms
 from woodpecker.streaming.client.policy import (
     Compaction,
     as_attributes,
@@ -82,15 +83,14 @@ class StreamingClient:
         """
         if not addresses:
             raise InvalidRequest("give the address of at least one coordinator or node")
-        if timeout_s <= 0:
-            raise InvalidRequest(f"timeout_s {timeout_s:g} is not above 0")
+        timeout_ms = checked_timeout_ms(timeout_s)
         runtime = runtime or SystemRuntime()
         self._env = Environment(
             runtime=runtime,
             dialer=dialer,
             routing=Routing(runtime, dialer, addresses, name),
             settings=settings,
-            timeout_ms=int(timeout_s * 1000),
+            timeout_ms=timeout_ms,
             name=name,
         )
         self._lanes: Lanes | None = None

@@ -9,6 +9,7 @@ from reprlib import repr as brief
 from types import TracebackType
 from typing import Any, Self
 
+from woodpecker.core.invalid_option import InvalidOption
 from woodpecker.errors import (
     Aborted,
     Closed,
@@ -402,8 +403,13 @@ class Transaction:
     """
 
     def __init__(self, producer: Producer, keep_alive_s: float) -> None:
-        if not LEAST_KEEP_ALIVE_S <= keep_alive_s <= MOST_KEEP_ALIVE_S:
-            raise InvalidRequest(f"keep_alive_s {keep_alive_s:g} is not between 1 and 60 seconds")
+        try:
+            if not LEAST_KEEP_ALIVE_S <= keep_alive_s <= MOST_KEEP_ALIVE_S:
+                raise InvalidRequest(
+                    f"keep_alive_s {keep_alive_s:g} is not between 1 and 60 seconds"
+                )
+        except TypeError:
+            raise InvalidOption(f"keep_alive_s={keep_alive_s!r}: give 1 to 60 seconds") from None
         self.position: Position | None = None
         self._producer = producer
         self._number = NO_TXN  # until its first batch
