@@ -25,8 +25,31 @@ def test_a_log_with_a_limit_writes_each_byte_twice(partitions, kept_gb):
 def test_uneven_partitions_do_not_turn_skipped_joins_into_moves():
     found = play(flood(8, 1, 12, 4, skew=0.9)).found
     assert found.per_byte("joins", "moves") < 0.1
+    assert found.most_stored_bytes < 2.1 * GB
+
+
+def test_partitions_that_cannot_have_objects_of_their_own_take_at_most_twice_their_size():
+    load = replace(flood(8, 1, 12, 4, skew=0.9), settings={"archive_apart_bytes": 20 * MB})
+    found = play(load).found
+    assert found.per_byte("joins", "moves") < 0.1
     # Up to half of the archive is dead, and a pass finds half a gigabyte of new slices.
     assert found.most_stored_bytes < 2.7 * GB
+
+
+@pytest.mark.parametrize(
+    ("topic", "is_divided"),
+    [
+        ({"skew": 0.9, "kept_bytes": 8 * GB}, True),
+        ({"skew": 0.1, "kept_bytes": 8 * GB}, False),
+        ({"skew": 0.9}, False),
+        ({"skew": 0.9, "kept_bytes": 80 * GB, "age_s": 300}, False),
+        ({"skew": 0.9, "kept_bytes": 8_000 * GB}, False),
+    ],
+)
+def test_rounds_fill_more_objects_only_if_slices_will_expire_at_different_times(topic, is_divided):
+    log = play(Load(topics=(Topic(partitions=8, bytes_s=100 * MB, **topic),), seconds=10))
+    last = {archive.slices[-1].token for archive in log.fold.archives.values()}
+    assert (len(last) > 1) == is_divided
 
 
 def test_a_log_above_its_bound_joins_the_oldest_slices_as_fast_as_new_ones_arrive():

@@ -6,6 +6,9 @@ leave dead bytes in it, for which all the others would have to move.
 [C933] In an object that is half dead, a slice near a start that moves waits four intervals before it
 is moved, because it will probably be removed by then. Nothing waits on a short disk, beyond the time
 for which dead bytes may stay, or if half of the whole archive would be dead.
+
+[C950] Channels with the same size limit share an object only if they reach that limit at a similar
+speed. Otherwise, the slow ones would keep the expired slices of the fast ones in the store.
 """
 
 from __future__ import annotations
@@ -33,6 +36,10 @@ JOINED_PATIENCE, DEAD_PATIENCE = 1 / 24, 3 / 4
 # In multiples of ``archive_interval_ms``. The first leaves time to free the space within 15 minutes.
 # The second is larger because a trim removes the messages of many intervals at once.
 MOVE_PATIENCE, NEAR_START = 4, 15
+# Slices that share an object should live at most this many times as long as each other.
+SIMILAR_LIVES = 1.5
+# A log that is busy enough to fill several objects in a round joins the slices that live longer.
+LONGEST_LIFE_US = 3_600_000_000
 
 
 class Fate(Enum):
@@ -213,7 +220,39 @@ def sharing_objects(
     groups, rest = [], []
     for vcids in alike.values():
         if sum(sizes[vcid] for vcid in vcids) >= apart_bytes:
-            groups.append(vcids)
+            groups += _apart_by_life(fold, vcids, sizes, apart_bytes)
         else:
             rest += vcids
     return [*groups, rest] if rest else groups
+
+
+def _apart_by_life(
+    fold: Fold, vcids: list[int], sizes: Mapping[int, int], apart_bytes: int
+) -> list[list[int]]:
+    """Divide channels with the same limits into groups of at least ``apart_bytes`` [C950]."""
+    age_s, limit_bytes = limits_of(fold, vcids[0])
+    if limit_bytes is None:
+        return [vcids]
+    most_us = LONGEST_LIFE_US if age_s is None else min(LONGEST_LIFE_US, age_s * 1_000_000)
+    lives = {vcid: min(_filling_us(fold, vcid, limit_bytes), most_us) for vcid in vcids}
+    first, *others = sorted(vcids, key=lives.__getitem__)
+    groups, group_bytes = [[first]], sizes[first]
+    left_bytes = sum(sizes[vcid] for vcid in others)
+    for vcid in others:
+        is_unlike = lives[vcid] > SIMILAR_LIVES * lives[groups[-1][0]]
+        if is_unlike and min(group_bytes, left_bytes) >= apart_bytes:
+            groups.append([])
+            group_bytes = 0
+        groups[-1].append(vcid)
+        group_bytes, left_bytes = group_bytes + sizes[vcid], left_bytes - sizes[vcid]
+    # Merges read neighbouring slices with one request, so every object keeps the same order.
+    return [sorted(group) for group in groups]
+
+
+def _filling_us(fold: Fold, vcid: int, limit_bytes: int) -> int:
+    """Return how long a channel takes to write this much, at the rate that its archive shows."""
+    archive = fold.archives.of(vcid)
+    if not archive.content_bytes:
+        return LONGEST_LIFE_US
+    span_us = archive.slices[-1].last_tick - archive.slices[0].first_tick
+    return span_us * limit_bytes // archive.content_bytes
