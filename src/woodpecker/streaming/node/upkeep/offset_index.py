@@ -185,8 +185,10 @@ class OffsetIndex:
         self._marking.cut(fold.next_seq)
         self._marking.keep_only(fold.vchannels)
 
-    async def save(self, fold: Fold, *, earliest: int, token: str) -> None:
+    async def save(self, fold: Fold, *, token: str) -> None:
         """Write the index up to the cut, which must be acknowledged by now.
+
+        The part that this replaces stays until ``drop_trimmed`` is called.
 
         Raises: Unavailable, OutcomeUnknown.
         """
@@ -196,7 +198,7 @@ class OffsetIndex:
         part = marking.part()
         if not part.marked:
             return
-        await self.put(part, earliest=earliest, token=token)
+        await self._add(part, token)
         if marking.size_bytes >= part_bytes(len(self._refs or ()), len(fold.vchannels)):
             self._marking = marking.rest(fold.offsets)
 
@@ -205,22 +207,22 @@ class OffsetIndex:
 
         Raises: Unavailable, OutcomeUnknown.
         """
+        await self._add(part, token)
+        await self.drop_trimmed(earliest)
+
+    async def _add(self, part: Part, token: str) -> None:
+        """Write a part, which replaces the one with the same beginning."""
         name = f"{PREFIX}{part.begin:020d}-{part.end:020d}-{token}"
         await self._log.objects.put(name, encode_part(part))
-        await self._replace(_ref_of(self._log, name), earliest)
-
-    async def _replace(self, new: _Ref, earliest: int) -> None:
-        """Add ``new``, and drop the part with the same beginning and parts that were trimmed."""
-        refs = await self._found()
+        new, refs = _ref_of(self._log, name), await self._found()
         old = [ref for ref in refs if ref.begin == new.begin]
         self._refs = [ref for ref in refs if ref.begin != new.begin]
         insort(self._refs, new, key=lambda ref: ref.begin)
         self._replaced.update(ref.name for ref in old)
         self._replaced.discard(new.name)
-        await self.drop_trimmed(earliest)
 
     async def drop_trimmed(self, earliest: int) -> None:
-        """Delete the parts that end at or before ``earliest``. Raises: Unavailable."""
+        """Delete replaced parts, and those that end at or before ``earliest``. Raises: Unavailable."""
         refs = await self._found()
         self._refs = [ref for ref in refs if ref.end > earliest]
         trimmed = [ref for ref in refs if ref.end <= earliest]

@@ -270,7 +270,8 @@ class Restoring:
     async def _save_as_only_checkpoint(self, log: Log, fold: Fold, index: OffsetIndex) -> None:
         token = self._runtime.token()
         index.cut(fold)
-        await index.save(fold, earliest=await log.earliest(), token=token)
+        await index.save(fold, token=token)
+        await index.drop_trimmed(await log.earliest())
         name = checkpoints.name_of(fold.next_seq, token)
         await self._keep_only(
             log, [await checkpoints.put_checkpoint(log, self._runtime, fold, name)]

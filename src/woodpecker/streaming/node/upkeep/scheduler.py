@@ -13,6 +13,7 @@ from woodpecker.core.store_errors import kind_of
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import both
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord
@@ -119,9 +120,9 @@ class Upkeep:
         await leader.settled()
         safe = (await layout_of(leader)).safe if fold.features >= ARCHIVE else None
         token = leader.runtime.token()
-        await leader.index.save(fold, earliest=leader.earliest, token=token)
+        await leader.index.save(fold, token=token)
         name = name_of(fold.next_seq, token)
-        record = await write_checkpoint(
+        writing = write_checkpoint(
             leader.context.records,
             leader.log,
             leader.runtime,
@@ -131,6 +132,8 @@ class Upkeep:
             safe=safe,
             on_leftovers=self._sweep_again,
         )
+        # A handover waits for this call, so the deletion does not precede the upload.
+        record, _ = await both(writing, leader.index.drop_trimmed(leader.earliest))
         self._saved_seq, self._saved_bytes = fold.next_seq, written
         self._saved_channels = len(fold.vchannels)
         self._checkpoint_bytes = record.checkpoints[0].size
