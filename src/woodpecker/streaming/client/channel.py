@@ -372,9 +372,9 @@ class Channel(ChannelAdmin):
         """
         # Programs that only send or consume need not load the client of plain logs.
         from woodpecker.client.replica_base import StateFunctions  # noqa: PLC0415  see above
-        from woodpecker.streaming.client.replicas.replica import ReplicaOptions  # noqa: PLC0415
+        from woodpecker.streaming.client.replicas import replica  # noqa: PLC0415  see above
 
-        options = ReplicaOptions(
+        options = replica.ReplicaOptions(
             snapshots=snapshots,
             snapshot_every=snapshot_every,
             keep_snapshots=keep_snapshots,
@@ -674,10 +674,10 @@ def replica_of(
     channel: Channel, functions: StateFunctions, options: ReplicaOptions
 ) -> ChannelReplica:
     """Return a replica that is not open yet. The blocking API brings its own ``functions``."""
-    from woodpecker.streaming.client.replicas.replica import ChannelReplica  # noqa: PLC0415
+    from woodpecker.streaming.client.replicas import replica  # noqa: PLC0415  rarely needed
 
     env, lanes, layout = channel._env, channel._lanes, channel._layout  # noqa: SLF001  its own module
-    return ChannelReplica(env, lanes, layout, functions, options)
+    return replica.ChannelReplica(env, lanes, layout, functions, options)
 
 
 def consume_parts(
