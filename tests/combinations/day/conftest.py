@@ -14,7 +14,9 @@ pytest.register_assert_rewrite(
         for name in (
             "access",
             "clients",
+            "expiry",
             "lake",
+            "merged_calls",
             "positions",
             "scenario",
             "services",

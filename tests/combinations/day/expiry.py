@@ -1,8 +1,9 @@
-"""A day on which everything is archived and joined at once, and retention really frees space."""
+"""Days on which everything is archived at once, and retention really frees space."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import time
 from contextlib import suppress
@@ -18,7 +19,7 @@ SETTINGS = (
     "archive_interval_ms=500,archive_min_age_ms=0,checkpoint_age_ms=1000,"
     "archive_apart_bytes=1,free_interval_ms=500,free_patience_ms=0,archive_dead_age_ms=3000,"
     "archive_block_bytes=1000,archive_built_bytes=4000,archive_object_bytes=40000,"
-    f"archive_slice_bytes={JOINED_BYTES},archive_unjoined_slices=0"
+    f"archive_slice_bytes={JOINED_BYTES}"
 )
 CLICKS, HISTORY = "clicks", "history"
 DAY_S = 86_400
@@ -27,8 +28,12 @@ DAY_S = 86_400
 class Expiring(Topic):
     """The day's topic keeps its messages for a day. Another one in the same logs keeps a second.
 
-    The neighbour follows the cluster's default retention, which each check raises by a day.
+    The neighbour follows the cluster's default retention, which each check raises by a day. Slices
+    are joined as soon as they are due.
     """
+
+    is_archived = True
+    settings = f"{SETTINGS},archive_unjoined_slices=0"
 
     def __init__(self):
         super().__init__(retention_s=DAY_S)
@@ -36,7 +41,9 @@ class Expiring(Topic):
         self._default_s = 2 * DAY_S
 
     def prepare(self, day):
-        day.fixture("monkeypatch").setenv("WOODPECKER_TEST_SETTINGS", SETTINGS)
+        day.fixture("monkeypatch").setenv("WOODPECKER_TEST_SETTINGS", self.settings)
+        if day.store.mode == "object":
+            day.patch("small_checksums")
 
     def configure(self, day):
         day.shell.run("cluster", "retention", "--age-s", str(self._default_s))
@@ -44,7 +51,9 @@ class Expiring(Topic):
     def check(self, day):
         if not self._has_expired:
             self._let_a_topic_expire(day)
-            _let_a_topic_be_joined(day)
+            self._archive_a_topic(day)
+            if day.store.checks_uploads:
+                assert _checked_uploads(day)
             day.shell.run("cluster", "retention", "--apply-to", NEIGHBOUR)
         assert day.client.describe(NEIGHBOUR) == (1, self._default_s)
         self._default_s += DAY_S
@@ -65,15 +74,41 @@ class Expiring(Topic):
         day.shell.delete(CLICKS)
         self._has_expired = True
 
+    def _archive_a_topic(self, day):
+        payloads = [secrets.token_hex(8_000) for _ in range(3)]
+        day.shell.create(HISTORY, Topic())
+        for payload in payloads:
+            day.shell.produce(HISTORY, [("key", payload)])
+        self._wait_for_slices(day)
+        assert [payload for _, payload in day.shell.consume(HISTORY)] == payloads
+        day.shell.delete(HISTORY)
 
-def _let_a_topic_be_joined(day):
-    payloads = [secrets.token_hex(8_000) for _ in range(3)]
-    day.shell.create(HISTORY, Topic())
-    for payload in payloads:
-        day.shell.produce(HISTORY, [("key", payload)])
-    asyncio.run(_wait_while(day, _is_unjoined))
-    assert [payload for _, payload in day.shell.consume(HISTORY)] == payloads
-    day.shell.delete(HISTORY)
+    def _wait_for_slices(self, day):
+        asyncio.run(_wait_while(day, _is_unjoined))
+
+
+class Unjoined(Expiring):
+    """The logs stay below the usual bound on slices, so those that are due are kept [C930]."""
+
+    settings = SETTINGS
+
+    def _wait_for_slices(self, day):
+        async def is_unarchived(store):
+            slices = await slices_of_history(store)
+            assert all(one.messages == 1 for one in slices)
+            return len(slices) < 3
+
+        asyncio.run(_wait_while(day, is_unarchived))
+        # An expiry takes several passes of the archive, each of which could have made the join.
+        self._let_a_topic_expire(day)
+        asyncio.run(_wait_while(day, is_unarchived))
+
+
+def _checked_uploads(day):
+    """Count the archive objects that the bucket's checksum has proven [C920]."""
+    pages = "".join(day.service.page(one, "/metrics").decode() for one in day.service.alive)
+    counts = re.findall(r'(?m)^woodpecker_store_proofs_total\S*proof="checksum"\S* (\S+)', pages)
+    return sum(map(float, counts))
 
 
 async def _is_unjoined(store):

@@ -3,20 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import time
 
-from tests.combinations.day.clients.base import TIMEOUT_S, Client
+from tests.combinations.day.clients.base import TIMEOUT_S, Client, Login
 from tests.combinations.day.feature import Feature
-from tests.combinations.day.topics import TOPIC
+from tests.combinations.day.topics import TOPIC, Topic
 
 import woodpecker as wp
 
 CALLS = 20  # a producer has 16 batches in flight
+BULK, BULK_CALLS, BULK_BYTES = "bulk", 48, 1_000
+USUAL_CREDIT_BYTES = 16_000  # as ``patches/small_credit.py`` sets it
+# A leader measures its rate over half a second, and widens no credit before that.
+MEASURED_S = 1
 
 
 class MergedCalls(Feature):
-    """Calls share a batch of the topic, which the rest of the day reads, resets and restores."""
+    """Calls share a batch of the topic, which the rest of the day reads, resets and restores.
+
+    Credits are scaled down for the whole day, so that a flood of some kilobytes widens one [C900].
+    """
+
+    def prepare(self, day):
+        day.patch("small_credit")
 
     def disturb(self, day):
+        day.shell.create(BULK, Topic())
+        asyncio.run(_flood(_administrator(day), is_in_bucket=day.store.mode == "object"))
+        day.shell.delete(BULK)
+
         messages = [(day.keys[0], f"bulk {number}") for number in range(CALLS)]
         lists = asyncio.run(_send_and_read(Client(day.service, day.user), messages))
         assert [text for some in lists for text in some] == [text for _, text in messages]
@@ -26,9 +42,44 @@ class MergedCalls(Feature):
             position.unread += messages
 
 
-async def _send_and_read(driver, messages):
+def _administrator(day):
+    """The day's user may not write to other topics, and its operator has only the store."""
+    if day.user is day.operator:
+        return day.shell
+    secret = day.shell.run("cluster", "secret").strip()
+    return Client(day.service, Login(secret=secret, tls=day.operator.tls))
+
+
+def _connect(driver):
     addresses, settings = driver.addresses("channels"), driver.login.settings
-    async with wp.streaming.connect(addresses, timeout_s=TIMEOUT_S, **settings) as client:
+    return wp.streaming.connect(addresses, timeout_s=TIMEOUT_S, **settings)
+
+
+async def _flood(driver, *, is_in_bucket):
+    """Send until the credit is wide, which only that of a log in a bucket may become."""
+    async with _connect(driver) as client:
+        channel, sent, granted = await client.open_channel(BULK), [], set()
+        async with channel.producer() as producer:
+
+            async def call(payload):
+                await producer.send_many([payload])
+                granted.add(producer._lane._link.credit_bytes)
+
+            def is_wide():
+                return max(granted, default=0) > USUAL_CREDIT_BYTES
+
+            until_s = time.monotonic() + (TIMEOUT_S if is_in_bucket else MEASURED_S)
+            while not is_wide() and time.monotonic() < until_s:
+                payloads = [os.urandom(BULK_BYTES) for _ in range(BULK_CALLS)]
+                sent += payloads
+                await asyncio.gather(*map(call, payloads), asyncio.sleep(0.05))
+        assert is_wide() == is_in_bucket, granted
+        assert min(granted) == USUAL_CREDIT_BYTES
+        assert [one.payload async for one in channel.consume(end="tail")] == sent
+
+
+async def _send_and_read(driver, messages):
+    async with _connect(driver) as client:
         channel = await client.open_channel(TOPIC)
         calls = [[wp.Message(text.encode(), key=key)] for key, text in messages]
         async with channel.producer() as producer:

@@ -21,8 +21,10 @@ from __future__ import annotations
 
 import copy
 import itertools
+import os
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 from types import SimpleNamespace
 
 from tests.combinations.day import lake
@@ -245,6 +247,12 @@ class Day:
         self.in_table = []
         self.positions = [Subscription(), Group(), Queue()]
         self._numbers = itertools.count()
+
+    def patch(self, name):
+        """Let all processes that start from now on run this file of ``patches`` first."""
+        monkeypatch, folder = self.fixture("monkeypatch"), Path(__file__).with_name("patches")
+        monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
+        monkeypatch.setenv("DAY_PATCHES", name, prepend=" ")
 
     def new_service(self, name):
         """A service on a new store. It does not run yet."""

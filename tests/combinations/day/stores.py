@@ -30,6 +30,7 @@ class Location:
 
 class Directory(Feature):
     mode = "file"
+    checks_uploads = False
 
     def location(self, day, name):
         """Where a new, empty store of this kind lies."""
@@ -67,12 +68,19 @@ class Bucket(Directory):
 
 
 class BucketWithEtcd(Directory):
-    """localbucket, which is cheap and has all that segments need."""
+    """localbucket, which is cheap and has all that segments need.
+
+    A day that archives gets MinIO instead, because only that compares checksums.
+    """
 
     mode = "object"
 
     def prepare(self, day):
         self._etcd = day.cleanup.enter_context(EtcdCluster(day.directory / "etcd"))
+        self.checks_uploads = day.topic.is_archived
+        if self.checks_uploads:
+            self._minio = day.fixture("minio")
+            return
         root, port = day.directory / "s3", free_port()
         (root / "bucket").mkdir(parents=True)
         self._endpoint = f"http://127.0.0.1:{port}"
@@ -82,7 +90,7 @@ class BucketWithEtcd(Directory):
         asyncio.run(server.start())
 
     def location(self, day, name):
-        return Location(
-            f"s3://bucket/{name}?endpoint={self._endpoint}",
-            f"etcd://{self._etcd.endpoints[0]}/{name}",
-        )
+        metadata = f"etcd://{self._etcd.endpoints[0]}/{name}"
+        if self.checks_uploads:
+            return Location(self._minio.url(prefix=f"day-{uuid.uuid4().hex}"), metadata)
+        return Location(f"s3://bucket/{name}?endpoint={self._endpoint}", metadata)

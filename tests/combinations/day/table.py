@@ -34,7 +34,7 @@ from tests.combinations.day.clients.http import HttpClient
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.clients.python import AsyncioClient, BlockingClient
 from tests.combinations.day.covering import covering_set
-from tests.combinations.day.expiry import Expiring
+from tests.combinations.day.expiry import Expiring, Unjoined
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.memory import SmallBudget
 from tests.combinations.day.merged_calls import MergedCalls
@@ -60,6 +60,7 @@ CHOICES = {
         "compacted_partitions": partial(Compacted, partitions=3),
         "own_log": partial(OwnLog, partitions=2),
         "retention": Expiring,
+        "unjoined": Unjoined,
         "own_mode": partial(OwnMode, partitions=3),
     },
     "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},

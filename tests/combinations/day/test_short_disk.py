@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from pathlib import Path
 
@@ -28,8 +27,7 @@ CASES = [
 class ShortDisk(UsersWithTls):
     def prepare(self, day):
         super().prepare(day)
-        folder = str(Path(__file__).with_name("short_disk"))
-        day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
+        day.patch("short_disk")
 
     def check(self, day):
         super().check(day)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import time
-from pathlib import Path
 
 import pytest
 from tests.combinations.day.access import UsersWithTls
@@ -25,8 +23,7 @@ CASES = [
 class Slowed(UsersWithTls):
     def prepare(self, day):
         super().prepare(day)
-        folder = str(Path(__file__).with_name("slowed"))
-        day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
+        day.patch("slowed")
 
     def check(self, day):
         super().check(day)

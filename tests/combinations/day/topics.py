@@ -15,6 +15,7 @@ class Topic(Feature):
     """How a topic is created. Each client's ``create`` reads these attributes."""
 
     own_log = False
+    is_archived = False  # whether messages reach the archive within the day
     mode = None
     compaction_lag_ms = 0  # the topic is compacted if this is set
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-from pathlib import Path
 
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.topics import TOPIC
@@ -14,8 +12,7 @@ class FullProcess(Feature):
     """No request starts at once, so each takes the path that it takes in an overload."""
 
     def prepare(self, day):
-        folder = str(Path(__file__).with_name("full"))
-        day.fixture("monkeypatch").setenv("PYTHONPATH", folder, prepend=os.pathsep)
+        day.patch("full")
 
     def check(self, day):
         # A server that has only just started may not have had a request yet.

@@ -109,6 +109,19 @@ def _give_short_disk(machine):
     machine.client = lambda background: Client(open_on_disk, places.close, background=background)
 
 
+def _checking_gateway():
+    # ``known_faults.py`` uses releases that do not have this module.
+    from woodpecker.testing.sim.gateway import Gateway
+
+    class Counting(Gateway):
+        def receive(self, key, data, checksum):
+            if checksum and not key.startswith("probe/"):
+                self.seen["checked uploads"] += 1
+            return super().receive(key, data, checksum)
+
+    return Counting(random.Random(0))
+
+
 class Cluster:
     """One store and its members. A restore makes a new cluster."""
 
@@ -127,6 +140,8 @@ class Cluster:
         if setup.old_client:
             plan.old_clients = "a"
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
+        if setup.checksums:
+            self.town.gateway = _checking_gateway()
         self._numbers = itertools.count()
         self._members, self._is_full = {}, setup.is_full
         self._has_short_disk = setup.short_disk

@@ -58,7 +58,7 @@ def draw(seed, *, new_features=True, sinks=True):
     one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory,
     and three in thirteen have full processes. All that is left out if ``new_features`` is false.
     With ``sinks``, two seeds in nine fill an Iceberg table, and two others have replicas. Every
-    third one then also has a flood of calls.
+    third one then also has a flood of calls, and about half have a bucket that checks uploads.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -106,6 +106,7 @@ def draw(seed, *, new_features=True, sinks=True):
         fixed["is_full"] = True
     if new_features and seed % 13 == 12:
         fixed |= {"short_disk": True, "eager_archive": True}
+    fixed["checksums"] = sinks and seed % 17 < 8
     steps = [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
     return with_flood(steps, rng) if sinks and seed // 2 % 3 == 2 else steps
 

@@ -315,6 +315,18 @@ def test_merged_calls_keep_their_places_through_changes(credit_bytes):
     assert coverage["wide credits"] or not credit_bytes
 
 
+@pytest.mark.deep
+def test_uploads_that_were_not_read_back_last_through_changes():
+    steps = (
+        "Setup(members=2, eager_archive=True, checksums=True); Flood(during='crash'); Wait(); "
+        "Read(); Trim(keep=4); Produce(); Wait(); Restart(); Read(); Restore(); Read(); Poll()"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["checked uploads"]
+    assert coverage["probe refused"]
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

@@ -56,10 +56,15 @@ class Setup(Step):
     short_disk: bool = False
     # The credit that every Produce stream begins with, or 0 for the usual one.
     credit_bytes: int = 0
+    # Whether the bucket compares uploads with their checksums, so that none is read back [C920].
+    checksums: bool = False
 
     async def run(self, trial):
         trial.setup = self
-        await trial.connect(Cluster(self, "original"))
+        cluster = Cluster(self, "original")
+        if self.checksums:
+            cluster.town.gateway.seen = trial.coverage
+        await trial.connect(cluster)
         await trial.client.create_channel(NEIGHBOUR, partitions=self.logs)
         await trial.create_channel(self.partitions)
 
