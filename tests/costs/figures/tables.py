@@ -49,7 +49,7 @@ def bulk_row(name, load, beside="", *, joins=False):
 
 
 def rows_row(name, load):
-    plain = Cell(f"{name}/anchor", RATE)
+    plain = Cell(f"{name}/anchor", RATE) if CASES[name].has_anchor else ""
     return bulk_row(name, load, plain, joins=not CASES[name].load.own_log)
 
 

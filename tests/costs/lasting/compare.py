@@ -8,7 +8,7 @@ The systems:
   old         the release, with its own clients for the loads of rows
   new         this tree
   anchor      a plain log for rows, and otherwise a Kafka that does not sync
-  joining     this tree, with a log that has too many slices, so that it joins them
+  joining     this tree, with a log that has too many slices, so that it joins them, and keeps all
   512mib      this tree, in a cgroup with that much memory
   small-disk  this tree, on a disk of 3 GB, of which the topic keeps 1 GB
 
@@ -117,6 +117,9 @@ async def measure(case, system, bucket, release, rows):
         url, wrapper = bucket or stack.enter_context(TemporaryDirectory()), []
         if system == "small-disk":
             url, keep_bytes = stack.enter_context(loop_disk(Path(url), DISK_MB)), DISK_KEEP_BYTES
+        if system == "joining":
+            # With the case's retention, most slices would expire before they are joined.
+            keep_bytes = None
         if system == "512mib":
             limit = Limit(MEMBER_BYTES)
             if limit.group is None:
