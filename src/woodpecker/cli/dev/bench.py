@@ -525,7 +525,7 @@ def targets(
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
     ] = False,
 ) -> None:
-    """Measure single features, and compare each with its target. See `woodpecker docs benchmarks`."""
+    """Measure single features against their targets, as `woodpecker docs benchmarks` describes."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 
