@@ -73,7 +73,7 @@ class KafkaCell:
         if kafka["seconds"] >= KAFKA_WARM_S:
             return text
         if kafka[self.figure] > ours[self.figure]:
-            return f"{text}, while still warming up"
+            return f"{text}, and perhaps more once it is warm"
         return "no fair figure, because Kafka was still warming up"
 
 

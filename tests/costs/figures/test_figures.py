@@ -146,11 +146,11 @@ def test_it_takes_over_only_sound_runs_of_the_present_length(trial, tmp_path):
         return key | {"figures": {"mb_s": mb_s}, "notes": [], "errors": []} | changes
 
     runs = [
-        run("own-disk", 1), run("own-disk", 2, system="old"), run("own-disk", 3, seconds=0.5),
+        run("flood-disk", 1), run("flood-disk", 2, system="old"), run("flood-disk", 3, seconds=0.5),
         run("own-bucket", 4), run("own-bucket", 5, errors=["a client failed"]),
     ]  # fmt: skip
     (file := tmp_path / "runs.json").write_text(json.dumps(runs))
     assert trial("--runs", str(file), "--draw") == "these parts failed: own-bucket/anchor"
     assert {name: one["runs"] for name, one in trial.saved.items()} == {
-        "own-disk/anchor": [{"mb_s": 1}]
+        "flood-disk/anchor": [{"mb_s": 1}]
     }
