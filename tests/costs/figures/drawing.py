@@ -27,14 +27,14 @@ class Figure(float):
 
 
 def medians(part):
-    """Returns the median of each figure that all runs have, and the text ``length``."""
+    """Returns the median of each figure that all runs have, and the texts ``length`` and ``count``."""
     runs, settings = part["runs"], part["settings"]
     names = set.intersection(*map(set, runs))
     found = {name: Figure(median(run[name] for run in runs)) for name in names}
-    length = f"{len(runs)} of {settings['seconds']:g} s"
+    length = count = f"{len(runs)} of {settings['seconds']:g} s"
     if settings.get("keep_bytes"):
         length += f", keeping {settings['keep_bytes'] / 1e9:.3g} GB"
-    return found | {"seconds": settings["seconds"], "length": length}
+    return found | {"seconds": settings["seconds"], "length": length, "count": count}
 
 
 @dataclass(frozen=True)

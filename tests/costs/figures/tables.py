@@ -82,7 +82,9 @@ BULK = Table(
 
 
 def cores_row(offered, part):
-    templates = (RATE, "{cores:.2f}", "{client_cores:.2f}", LATENCY, "{length}")
+    # A log that joins keeps everything, whatever its case says.
+    runs = "{count}" if part.endswith("/joining") else "{length}"
+    templates = (RATE, "{cores:.2f}", "{client_cores:.2f}", LATENCY, runs)
     return (offered, *(Cell(part, one, judged=one == RATE) for one in templates))
 
 
