@@ -6,7 +6,17 @@ import subprocess
 import sys
 
 import pytest
-from tests.release import JOURNAL_FILE, RECORD, ROTATING, next_third, resting
+from tests.release import PAUSE, ROTATING, resting
+from tests.release_record import (
+    FAILURES,
+    JOURNAL_FILE,
+    MORE_RUNS,
+    OUTPUT_CHARACTERS,
+    RECORD,
+    Journal,
+    fit_to_commit,
+    next_third,
+)
 from tests.seeds import ROOT
 
 pytestmark = pytest.mark.integration
@@ -18,6 +28,9 @@ import os, pathlib, pytest
 def test_it(name):
     with open(".cache/ran", "a") as ran:
         ran.write(name)
+    print(f"{name} works in {os.getcwd()}/data")
+    if os.environ["TROUBLE"] == f"{name} pauses":
+        pathlib.Path(".cache/pause-release").touch()
     if os.environ["TROUBLE"] == f"{name} dies":
         os._exit(9)
     if os.environ["TROUBLE"] == f"{name} skips":
@@ -46,6 +59,12 @@ class Project:
         self.git("add", ".")
         self.git("commit", "--allow-empty", "-m", "a change")
 
+    def explain(self, number, cause="not explained", fix="none", about_data="yes"):
+        file = self.root / FAILURES / f"{number:02}.txt"
+        lines = file.read_text().split("\n")
+        lines[1:4] = f"Cause: {cause}", f"Fix: {fix}", f"About lost data: {about_data}"
+        file.write_text("\n".join(lines))
+
     def run(self, *words, trouble=""):
         """Returns the exit code, and the names of the tests that ran."""
         ran = self.root / ".cache/ran"
@@ -61,9 +80,11 @@ def project(tmp_path):
     return Project(tmp_path)
 
 
-def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
+def test_it_resumes_and_records_each_failure_with_its_cause(project):
     assert project.run(trouble="b dies") == (9, "ab")
     assert project.run(trouble="c fails") == (1, "bc")
+    project.explain(1, about_data="no")
+    project.explain(2, "The test was wrong.")
     assert project.run(trouble="c skips") == (1, "c")
     assert not project.record.exists()
     assert project.run() == (0, "c")
@@ -71,11 +92,24 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert project.git("rev-parse", "HEAD") in commit
     assert "3 tests" in count
     assert remarks == [
-        "Passed only on a later try: test_it.py::test_it[c]",
         "Skipped at first, and passed later: test_it.py::test_it[c]",
-        "Crashed or was interrupted at first: test_it.py::test_it[b]",
+        "",
+        "Failed: test_it.py::test_it[b]",
+        "  Cause: not explained",
+        "  Fix: none",
+        "  Later runs: 1 of 1 passed",
+        f"  Output: {FAILURES}/01.txt",
+        "",
+        "Failed: test_it.py::test_it[c]",
+        "  Cause: The test was wrong.",
+        "  Fix: none",
+        "  Later runs: 1 of 2 passed",
+        f"  Output: {FAILURES}/02.txt",
     ]
     assert not (project.root / JOURNAL_FILE).exists()
+    output = (project.root / FAILURES / "02.txt").read_text()
+    assert "AssertionError" in output
+    assert output.count("c works in ./data") == 1
 
 
 def test_a_fix_discards_nothing_and_is_named_in_the_record(project):
@@ -83,17 +117,38 @@ def test_a_fix_discards_nothing_and_is_named_in_the_record(project):
     (project.root / "src/code.py").write_text("FIXED = True")
     assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
     project.commit()
+    fix = project.git("rev-parse", "--short", "HEAD")
+    for wrong in ({"fix": "soon"}, {"cause": " "}, {"about_data": "maybe"}):
+        project.explain(1, **wrong)
+        assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
+    project.explain(1, "A flag was missing.", fix)
     assert project.run() == (0, "c")
     record = project.record.read_text()
     assert project.git("rev-parse", "HEAD~") in record
-    assert f"Later fix: {project.git('rev-parse', '--short', 'HEAD')} a change" in record
+    assert f"Later change of the source: {fix} a change" in record
+    assert f"  Cause: A flag was missing.\n  Fix: {fix} a change" in record
+
+
+def test_an_unexplained_failure_about_data_needs_twenty_more_runs(project):
+    assert project.run(trouble="c fails") == (1, "abc")
+    assert project.run() == (1, "c")
+    # Seventeen runs are noted without a process for each.
+    for _ in range(MORE_RUNS - 3):
+        for outcome in ("started", "passed"):
+            Journal(project.root).note(test="test_it.py::test_it[c]", outcome=outcome, seconds=0)
+    assert project.run() == (1, "c")
+    assert not project.record.exists()
+    assert project.run() == (0, "c")
+    assert "not explained\n  Fix: none\n  Later runs: 20 of 20" in project.record.read_text()
 
 
 def test_renaming_a_failed_test_does_not_hide_its_failure(project):
     assert project.run(trouble="c fails") == (1, "abc")
     (project.root / "test_it.py").write_text(SUITE.replace('"c"', '"d"'))
     project.commit()
-    assert project.run() == (0, "d")
+    assert project.run() == (1, "d")
+    project.explain(1, "The case was impossible.")
+    assert project.run() == (0, "")
     assert "no longer has this name: test_it.py::test_it[c]" in project.record.read_text()
 
 
@@ -101,10 +156,26 @@ def test_parts_add_up_and_workers_leave_out_the_tests_that_run_alone(project):
     workers = "-p", "xdist.plugin", "-n", "1", "--max-worker-restart=0"
     assert project.run("test_it.py::test_it[a]") == (0, "a")
     assert project.run(*workers, trouble="b dies") == (1, "b")
+    project.explain(1, "The worker was killed.")
     assert project.run(*workers) == (0, "b")
     assert not project.record.exists()
     assert project.run() == (0, "c")
-    assert "later try: test_it.py::test_it[b]" in project.record.read_text()
+    assert "Failed: test_it.py::test_it[b]" in project.record.read_text()
+
+
+@pytest.mark.parametrize("workers", [(), ("-p", "xdist.plugin", "-n", "1")])
+def test_a_pause_lets_the_running_test_end_and_is_no_failure(project, workers):
+    assert project.run(*workers, trouble="a pauses") == (1, "a")
+    assert not project.record.exists()
+    (project.root / PAUSE).unlink()
+    assert project.run() == (0, "bc")
+    assert "Failed" not in project.record.read_text()
+
+
+def test_a_long_output_keeps_its_beginning_and_its_end(tmp_path):
+    kept = fit_to_commit(f"first{'x' * 2 * OUTPUT_CHARACTERS}last", tmp_path)
+    assert re.fullmatch(r"firstx+\n\[\d+ characters are left out\]\nx+last", kept)
+    assert len(kept) < OUTPUT_CHARACTERS + 100
 
 
 def test_three_passed_suites_run_every_rotating_case_and_no_benchmark(project):
