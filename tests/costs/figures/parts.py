@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 from tests.costs.figures.results import Failed
 from tests.costs.lasting import compare
-from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
+from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
 from tests.costs.lasting.cases import CASES, Case
 from tests.costs.round_trips import __main__ as round_trips
 from tests.kafka import settings_table
@@ -29,7 +29,6 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.servers import started
 from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
-from woodpecker.host.memory import available_bytes
 
 ROUNDS = 3
 # Four producers of librdkafka at this rate leave Kafka too little of two cores for a fair figure.
@@ -65,7 +64,7 @@ class Lasting:
             raise Failed(NEEDS_GO)
         os.environ.update(KEYS)
         case = replace(self.case, **self.settings(scale))
-        store = cheap_bucket(memory_mb=int(available_bytes() * min(scale, 1)) // 2 >> 20)
+        store = cheap_bucket(memory_mb=int(bulk_memory_mb() * min(scale, 1)))
         with nullcontext() if case.is_on_disk else store as bucket:
             rounds = range(self.rounds if scale >= 1 else 1)
             return self.taken([compare.run_once(case, self.system, bucket, None) for _ in rounds])

@@ -12,10 +12,9 @@ import subprocess
 import sys
 from tempfile import TemporaryDirectory
 
-from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
+from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
 from tests.processes import COMMAND, clean_env
 
-from woodpecker.host.memory import available_bytes
 
 CASES = {
     "keyed": "",
@@ -51,8 +50,8 @@ def main():
     add("--disk", action="store_true", help="use a temporary directory instead of the bucket")
     add("--tls", action="store_true", help="reach the bucket over TLS")
     add("--outage", nargs=2, type=float, default=(0, 0), metavar=("AT", "FOR"), help="in seconds")
-    half_mb = available_bytes() // 2 >> 20
-    add("--memory-mb", type=int, default=half_mb, help="of the bucket; the rest goes to a file")
+    most_mb = bulk_memory_mb()
+    add("--memory-mb", type=int, default=most_mb, help="of the bucket; the rest goes to a file")
     case = parser.parse_args(sys.argv[1:2]).case
     options = [option.split() for option in re.split(" (?=--)", CASES[case]) if option]
     usual = [word for option in options if option[0] not in sys.argv for word in option]

@@ -12,6 +12,7 @@ from tests.processes import running
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.bench.processes import end_with_parent
+from woodpecker.host.memory import available_bytes
 from woodpecker.host.ports import HOST, free_port
 from woodpecker.host.programs import MADE
 from woodpecker.testing.servers.certificates import make_certificates
@@ -20,6 +21,14 @@ GO = shutil.which("go") or shutil.which(MADE / "go")
 NEEDS_GO = "the cheap bucket needs Go: make servers"
 KEYS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any", "AWS_REGION": "us-east-1"}
 DISTANT = Distance(put_ms=PUT_MS)
+
+
+def bulk_memory_mb():
+    """Returns the memory for the bucket of a flood, which leaves 4 GiB to the server and clients.
+
+    What does not fit goes to a file, and the disk then limits the measured rate.
+    """
+    return max(available_bytes() // 2, available_bytes() - (4 << 30)) >> 20
 
 
 @contextmanager

@@ -30,7 +30,7 @@ from tempfile import TemporaryDirectory, gettempdir
 
 import pytest
 from tests.costs.fleet.__main__ import programs
-from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, cheap_bucket
+from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
 from tests.costs.lasting.cases import CASES
 from tests.costs.memory.limit import Limit
 from tests.integration.released_kit import released_env
@@ -47,7 +47,6 @@ from woodpecker.bench.report import FAILED
 from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
 from woodpecker.errors import Unavailable, WoodpeckerError
-from woodpecker.host.memory import available_bytes
 
 # ruff: noqa: T201  the figures are its output
 
@@ -80,7 +79,7 @@ def parse():
     add("--rounds", type=int, default=3, help="with 0, only the saved runs are shown")
     add("--seconds", type=float, help="of each run, instead of the case's")
     add("--scale", type=float, default=1, help="multiplies each case's seconds and retention")
-    add("--memory-mb", type=int, default=available_bytes() // 2 >> 20, help="of the bucket")
+    add("--memory-mb", type=int, default=bulk_memory_mb(), help="of the bucket")
     given = parser.parse_args()
     if not 0.01 <= given.scale <= 1000 or not (given.seconds is None or 1 <= given.seconds < 1e6):
         parser.error("give a --scale from 0.01 to 1000, and at least one second")
