@@ -279,15 +279,20 @@ def _container_role(settings: StoreSettings, env: Mapping[str, str]) -> dict[str
     address = cloud_container.overlooked_address(env)
     if not address:
         return {}
+    if problem := _address_problem(address, settings, env) or cloud_container.token_problem(env):
+        cloud_container.warn_once(problem)
+        return {}
+    return cloud_container.container_config(address, env)
+
+
+def _address_problem(address: str, settings: StoreSettings, env: Mapping[str, str]) -> str:
     name = cloud_container.ADDRESS
     if not _is_url(address):
-        raise InvalidRequest(f"{name} is not a URL: write https://host/path, or unset it")
+        return f"{name} is not a URL: write https://host/path, or unset it"
     is_near = is_loopback(address) or urlsplit(address).hostname in cloud_container.AGENTS
     if address.startswith("http://") and not (is_near or _allows_http(settings, env)):
-        raise InvalidRequest(
-            f"{name} would send keys over the network unencrypted: use https, or set allow_http=true"
-        )
-    return cloud_container.container_config(address, env)
+        return f"{name} would send keys over the network unencrypted: use https, or set allow_http=true"
+    return ""
 
 
 def _is_url(text: str) -> bool:
