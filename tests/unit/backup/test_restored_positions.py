@@ -6,6 +6,7 @@ from tests.unit.backup.test_parts import bring_back, serving
 from tests.unit.streaming.test_position_origins import FOREIGN, catching_up
 
 import woodpecker as wp
+from woodpecker.app.backup import channels
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -41,3 +42,83 @@ async def test_positions_of_the_original_are_valid_up_to_the_end_of_its_own_log(
             await read(copy.partition(1), start=sent)
         with pytest.raises(wp.InvalidRequest, match=FOREIGN):
             await read(restored, start=await copy.partition(0).read_point())
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_channel_that_an_older_version_restored_accepts_its_originals_positions(
+    monkeypatch,
+):
+    save_fork = channels.save_fork
+    # Versions up to 0.5.0 wrote the same fork without the originals.
+    monkeypatch.setattr(channels, "save_fork", lambda *args, **_: save_fork(*args, is_loss=False))
+    async with serving() as (here, service):
+        orders = await service.native.create_channel("orders")
+        sent = await send(orders, range(3))
+        first = (await take(orders.consume(), 1))[0].position
+        await here.back_up()
+        # Without the original's end, only a position beyond the restored log's start is known as lost.
+        *_, lost = await send(orders, range(10, 20))
+        await send(other := await service.native.create_channel("other"), [0])
+        await bring_back(here, service, "orders=copy")
+        copy = await service.native.open_channel("copy")
+        await send(copy, [4])
+        assert await read(copy, start=first.after()) == [1, 2, 4]
+        assert await read(copy, start=sent[1].after()) == [2, 4]
+        with pytest.raises(wp.OutOfRange, match="not in the part that was kept"):
+            await read(copy, start=lost.after())
+        with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+            await read(copy, start=await other.read_point())
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_the_original_accepts_the_position_of_a_message_that_its_copy_got_from_it():
+    async with serving() as (here, service):
+        orders = await service.native.create_channel("orders")
+        await send(orders, range(3))
+        await here.back_up()
+        await send(orders, range(3, 6))
+        await bring_back(here, service, "orders=copy")
+        await send(copy := await service.native.open_channel("copy"), [9])
+        *_, common, own = await take(copy.consume(), 4)
+        assert await read(orders, start=common.position.after()) == [3, 4, 5]
+        for reader in (orders.consume(own.position), orders.consume(end=own.position)):
+            with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+                await anext(reader)
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_restored_subscription_takes_the_original_position_of_a_message_as_an_ack():
+    async with serving() as (here, service):
+        orders = await service.native.create_channel("orders")
+        sent = await send(orders, range(3))
+        await here.back_up()
+        (lost,) = await send(orders, [3])
+        await bring_back(here, service, "orders=copy")
+        await send(copy := await service.native.open_channel("copy"), range(4, 9))
+        async with copy.subscribe("s", start="earliest") as subscription:
+            delivered = [await anext(subscription) for _ in range(8)]
+            await subscription.ack_through(sent[1])
+            await subscription.ack(sent[0])
+            with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+                await subscription.ack_through(lost)
+            assert delivered[1].position < subscription.position <= delivered[2].position
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_restored_partitions_share_only_the_seqs_that_were_written_since():
+    async with serving() as (here, service):
+        orders = await service.native.create_channel("orders", partitions=2, own_log=True)
+        for number in range(2):
+            await send(orders.partition(number), range(3))
+        await here.back_up()
+        await bring_back(here, service, "orders=copy")
+        first, second = map((await service.native.open_channel("copy")).partition, range(2))
+        (later,) = await send(second, [3])
+        await send(first, [4])
+        assert await read(first, start=later) == [4]
+        with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+            await read(first, start=(await take(second.consume(), 1))[0].position)

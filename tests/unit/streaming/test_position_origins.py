@@ -53,6 +53,17 @@ def test_strings_copies_and_pickles_keep_everything(position):
         assert found.origin == position.origin
 
 
+@dataclasses.dataclass(frozen=True)
+class Bookmark(Position):
+    note: str = ""
+
+
+def test_a_subclass_keeps_its_own_fields_in_copies_and_pickles():
+    bookmark = Bookmark(*FIELDS, note="mine")
+    for found in (copy.copy(bookmark), pickle.loads(pickle.dumps(bookmark))):
+        assert (dataclasses.astuple(found), found.origin) == ((*FIELDS, "mine"), None)
+
+
 def test_a_stored_string_stays_valid_and_any_damage_is_refused():
     text = "p1.mM0E0gXPAAZlFyiYgADNBLAHKgPPAAZkLlPzcADnSdSi"
     assert PLACED.to_string() == text
@@ -125,7 +136,7 @@ USES = {
 
 @pytest.mark.parametrize("use", USES)
 @on_virtual_time
-async def test_a_position_of_a_deleted_channel_or_of_another_partition_is_refused(use):
+async def test_a_position_of_a_deleted_channel_or_of_another_log_is_refused(use):
     async with a_channel(5) as (client, deleted):
         stored = (await anext(deleted.consume())).position.after().to_string()
         await client.delete_channel("jobs")
@@ -134,10 +145,62 @@ async def test_a_position_of_a_deleted_channel_or_of_another_partition_is_refuse
         first = channel.partition(0)
         async with first.subscribe("old"):
             pass
-        for position in (Position.from_string(stored), await channel.partition(1).read_point()):
+        other = await client.create_channel("other", partitions=2, own_log=True)
+        points = [await other.partition(number).read_point() for number in range(2)]
+        for position in (Position.from_string(stored), *points):
             with pytest.raises(wp.InvalidRequest, match=f"{FOREIGN} 'jobs'"):
                 await USES[use](first, position)
         assert await numbers(channel.consume(end="tail")) == list(range(20))
+
+
+@pytest.mark.parametrize("use", ["start", "count", "reset", "subscribe", "queue"])
+@on_virtual_time
+async def test_a_start_in_a_deleted_channel_can_still_be_caught_as_out_of_range(use):
+    async with a_channel(5) as (client, deleted):
+        stored = (await anext(deleted.consume())).position.after()
+        await client.delete_channel("jobs")
+        await fill(channel := await client.create_channel("jobs"), 3)
+        async with channel.subscribe("old"):
+            pass
+        with pytest.raises(wp.OutOfRange, match=FOREIGN) as caught:
+            await USES[use](channel, stored)
+        error = pickle.loads(pickle.dumps(caught.value))
+        assert error.code == "out_of_range"
+        assert await numbers(channel.consume(error.earliest, end="tail")) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("name", ["other", "other:1"])
+@pytest.mark.parametrize("use", sorted(USES.keys() - {"starts", "ack"}))
+@on_virtual_time
+async def test_a_position_of_another_channel_in_the_same_log_works_and_warns(use, name, caplog):
+    async with a_channel(3) as (client, channel):
+        await client.create_channel("other", partitions=2)
+        other = await client.open_channel(name)
+        assert other.pchannel == channel.pchannel
+        async with channel.subscribe("old"), other.producer() as producer:
+            position = await producer.send(b"mark")
+        await fill(channel, 2, first=3)
+        await USES[use](channel, position)
+        assert await numbers(channel.consume(position, end="tail")) == [3, 4]
+        assert await numbers(channel.consume(end=position)) == ([] if use == "trim" else [0, 1, 2])
+        assert caplog.text.count("'jobs' was given a position of another partition") == 1
+
+
+@on_virtual_time
+async def test_lists_acks_and_replicas_refuse_a_position_of_the_same_log():
+    async with a_channel(3) as (client, channel):
+        other = await client.create_channel("other", partitions=2)
+        position = await channel.read_point()
+        assert other.partition(0).pchannel == channel.pchannel
+        async with other.partition(0).replica(len) as replica:
+            for call in (
+                lambda: USES["starts"](other.partition(0), position),
+                lambda: USES["ack"](other.partition(0), position),
+                lambda: USES["catch_up"](other, position),
+                lambda: replica.wait_for(position),
+            ):
+                with pytest.raises(wp.InvalidRequest, match=FOREIGN):
+                    await call()
 
 
 def test_a_position_of_another_store_is_refused_although_the_vcid_is_the_same():

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from woodpecker.errors import Corrupt, Fenced, NotFound, OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
@@ -105,6 +106,8 @@ async def _queues_behind(standing: SubscriptionAdmin, place: Position) -> dict[s
 async def _place(standing: SubscriptionAdmin, start: Start) -> Position:
     try:
         return await standing.first_from(start)
+    except ForeignPosition:
+        raise
     except OutOfRange as error:
         if error.earliest is None or error.earliest < 0:  # beyond the end
             raise

@@ -12,6 +12,7 @@ TABLE_FULL = (
     "table full"  # the ``Refusal.reason`` when a log has too many producers or transactions
 )
 SERVER_BUG = "server bug"  # the ``Refusal.reason`` when a batch fails the check before its write
+FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
 
 
 class ErrorCode(StrEnum):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, field, replace
+from dataclasses import astuple, field, fields, replace
 from enum import StrEnum
 from itertools import repeat, starmap
 from reprlib import repr as brief
@@ -58,7 +58,7 @@ class Position(_WithOrigin):
     """The place of a message in its partition. Positions are ordered by ``seq`` and ``index``.
 
     To resume a read later, store ``to_string()`` or a pickle. Both keep the partition that the
-    position came from, so any other partition refuses it, even that of a channel that was created
+    position came from, so other partitions refuse it or warn, even that of a channel that was created
     again with the same name. A position that you build from the five fields lacks this protection.
     The last three fields and the partition do not take part in comparisons.
 
@@ -129,15 +129,16 @@ class Position(_WithOrigin):
 
 
 def _state_of(position: Position) -> list[Any]:
-    # Older versions load the five fields, and ignore what follows.
-    fields = [position.seq, position.index, position.tick, position.low, position.term]
-    return fields if position.origin is None else [*fields, astuple(position.origin)]
+    # Older versions load the fields, of which a subclass may have more, and ignore what follows.
+    values = [getattr(position, one.name) for one in fields(position)]
+    return values if position.origin is None else [*values, astuple(position.origin)]
 
 
 def _set_state(position: Position, state: list[Any]) -> None:
-    for name, value in zip(("seq", "index", "tick", "low", "term"), state, strict=False):
-        object.__setattr__(position, name, value)
-    for origin in state[5:6]:
+    own = fields(position)
+    for one, value in zip(own, state, strict=False):
+        object.__setattr__(position, one.name, value)
+    for origin in state[len(own) :][:1]:
         object.__setattr__(position, "_origin", PartitionId(*origin))
 
 

@@ -21,7 +21,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal
 
 _CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 # Somebody else may do it.
@@ -40,11 +40,17 @@ _PLAIN: dict[ErrorCode, type[WoodpeckerError]] = {
 }
 
 
+class ForeignPosition(OutOfRange, InvalidRequest):
+    """The position is another partition's. Older versions mostly raised ``OutOfRange`` for that."""
+
+
 def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     """Of something that was certainly not done, or changes nothing when it is done twice."""
     text = f"{what}: {refusal.message}"
     if refusal.reason == QUOTA:
         return Overloaded(text)
+    if refusal.reason == FOREIGN:
+        return ForeignPosition(text, earliest=refusal.earliest)
     match refusal.kind:
         case ErrorCode.STALE_PRODUCER | ErrorCode.FENCED:
             return Fenced(text, outcome="not_written")

@@ -18,6 +18,7 @@ from woodpecker.codec.kafka_records import RecordColumns, read_head
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
@@ -182,7 +183,7 @@ class Consumer:
         asked = self._asked
         for origin in (asked.start.origin, asked.stop.origin) if self.next is None else ():
             if origin is not None and origin.vcid not in (0, asked.vcid):
-                self.end(InvalidRequest(origin.differs_from(asked.channel)))
+                self.end(ForeignPosition(origin.differs_from(asked.channel), earliest=-1))
         return self.is_over
 
     def on_data(self, frame: Data) -> None:
@@ -270,6 +271,9 @@ class Consumer:
 
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
+        # A replica would take ``OutOfRange`` for a trim, and look for a snapshot.
+        if self._asked.is_strict and isinstance(error, ForeignPosition):
+            error = InvalidRequest(str(error))
         # The leader may report the end of a read that has already failed here.
         self.is_over, self.error = True, error or self.error
         self.has_begun.set()

@@ -21,7 +21,7 @@ from woodpecker.errors import (
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
-from woodpecker.streaming.client.layout import origin_of
+from woodpecker.streaming.client.layout import is_foreign, origin_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
@@ -217,7 +217,10 @@ class PartitionSubscription:
             return
         position = message if isinstance(message, Position) else message.position
         if (origin := position.origin) is not None and origin.vcid not in (0, self._info.vcid):
-            raise InvalidRequest(origin.differs_from(self._info.name))
+            # A restored channel has its original's messages, with the same seqs and ticks.
+            is_known = position < acks.done or acks.awaits(position)
+            if is_foreign(origin, self._info) or not is_known:
+                raise InvalidRequest(origin.differs_from(self._info.name))
         try:
             if is_through:
                 acks.ack_through(position)

@@ -60,6 +60,11 @@ class Acks:
             self._done_with(message)
             self._forget()
 
+    def awaits(self, position: Position) -> bool:
+        """Return whether a message with this position and this tick is outstanding."""
+        message = self._waiting.get(position)
+        return message is not None and message.position.tick == position.tick
+
     def ack(self, position: Position) -> None:
         """One message is done with; again is no error.
 

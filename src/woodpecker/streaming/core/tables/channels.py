@@ -33,6 +33,11 @@ class Vchannel:
         """The topic that its name suggests, or else its own name."""
         return possible_topic(self.name) or self.name
 
+    @property
+    def number(self) -> int:
+        """The number of the partition that its name suggests."""
+        return int(self.name.rpartition(":")[2]) if possible_topic(self.name) else 0
+
 
 class ChannelTable(VcidTable[Vchannel]):
     """Holds the existing channels by vcid, and the vcids of the deleted ones.

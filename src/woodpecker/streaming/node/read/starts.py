@@ -10,12 +10,13 @@ from dataclasses import replace
 from woodpecker.errors import OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.search import read_low
-from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
+from woodpecker.streaming.core.backup.history import LogFacts, of_later_copy, of_no_leader
+from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.read.assembly import read_from
 from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import PartitionId, Position, Start, StartForm, Stop
 from woodpecker.streaming.core.write.admission import ceded, gone
 from woodpecker.streaming.node.read.locating import channel_seq_at, low_at, seq_at
@@ -58,13 +59,18 @@ async def channel_of(place: Serving, vcid: int) -> Vchannel:
 
 
 async def checked_channel(place: Serving, vcid: int, given: Start | Stop) -> Vchannel:
-    """Do the same as ``channel_of``, and refuse a position of another partition [C802]."""
+    """Do the same as ``channel_of``, and refuse a position of another partition [C802, C805]."""
     channel = await channel_of(place, vcid)
     if given.origin is not None:
         position = Position(given.value, given.index, term=given.term).of(given.origin)
-        own = PartitionId(vcid, created_tick=channel.tick)
-        if refusal := place.history.refusal_of_origin(position, own, channel.name):
+        own = PartitionId(vcid, channel.number, channel.tick)
+        refusal = place.history.refusal_of_origin(position, own, channel.name)
+        log = LogFacts(place.term, place.sequencer.fold.vchannels, is_restored(place.name))
+        if refusal and refusal.reason != FOREIGN:
             raise Refused(refusal)
+        if refusal and not place.history.shares(position, own, log):
+            kept = await _start_for(place, vcid, Position(0))
+            raise Refused(replace(refusal, earliest=kept.position.seq))
     return channel
 
 
