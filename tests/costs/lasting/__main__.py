@@ -15,7 +15,6 @@ from tempfile import TemporaryDirectory
 from tests.costs.lasting.bucket import GO, KEYS, NEEDS_GO, bulk_memory_mb, cheap_bucket
 from tests.processes import COMMAND, clean_env
 
-
 CASES = {
     "keyed": "",
     "bulk": "--load bulk --seconds 120",
