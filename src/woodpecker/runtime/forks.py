@@ -14,6 +14,7 @@ it, Woodpecker leaves the program's gRPC alone, and uses a copy from the start.
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import logging
 import os
@@ -117,6 +118,8 @@ def _use_copy_of_grpc() -> None:
     if sys.platform == "linux":
         with suppress(OSError, ImportError, AttributeError), _without_fork_support():
             _begin_to_use("grpc", reload_library("grpc", _USERS["grpc"]))
+            # Python would free the copy's channels too late in its shutdown, and print an error.
+            atexit.register(_never_free_kept)
     if "grpc" not in _in_use:
         _may_crash_children.add("grpc")
         _begin_to_use("grpc", shared)
@@ -185,15 +188,19 @@ def _in_parent() -> None:
         )
 
 
-def _in_child() -> None:
-    global _loading  # noqa: PLW0603  another thread of the parent may have held it
-    _loading = threading.Lock()
-    _inherited.update(_used)
+def _never_free_kept() -> None:
     if _kept:
         # Leak a reference, because at exit Python frees whatever a variable holds. gc.freeze()
         # would also keep the program's own files open.
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(tuple(_kept.values())))
         _kept.clear()
+
+
+def _in_child() -> None:
+    global _loading  # noqa: PLW0603  another thread of the parent may have held it
+    _loading = threading.Lock()
+    _inherited.update(_used)
+    _never_free_kept()
     for handle in list(_handles):
         handle.on_fork()
     _handles.clear()

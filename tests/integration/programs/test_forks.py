@@ -286,6 +286,22 @@ LEAVING = """
             sys.exit()
         assert os.waitpid(pid, 0)[1] == 0
 """
+# The error's traceback keeps the client's channel until the interpreter ends.
+REFUSED_READ = """
+    import asyncio, contextlib, os, sys
+    import grpc
+    import woodpecker as wp
+    from woodpecker import streaming
+
+    async def main():
+        async with streaming.connect(sys.argv[1]) as client:
+            channel = await client.create_channel("refused", exist_ok=True)
+            with contextlib.suppress(wp.OutOfRange):
+                await anext(channel.consume(10**9))
+
+    os.dup2(sys.stdout.fileno(), sys.stderr.fileno())
+    asyncio.run(main())
+"""
 
 
 def run(program: str, *args: str, **env: str) -> str:
@@ -339,6 +355,10 @@ def test_children_work_though_the_program_has_imported_grpc_first(cluster, env):
     node = cluster.nodes[0]
     places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
     assert run(GRPC_FIRST, *places, **env) == "11"
+
+
+def test_a_program_that_has_imported_grpc_first_ends_in_silence(cluster):
+    assert run(REFUSED_READ, cluster.streaming[0]) == ""
 
 
 def test_without_a_copy_of_grpc_the_first_fork_warns(cluster):
