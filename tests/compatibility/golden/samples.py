@@ -517,6 +517,12 @@ BINARY = [
         make=lambda: with_origin((), broadcast_samples.ORIGIN, broadcast_samples.OFFSET)[0][1],
         value=broadcast_samples.ORIGIN,
     ),
+    # Commit 75a3d5b4 began to mark the batch of a broadcast with a producer epoch.
+    Golden(
+        file="stream-broadcast-batch.v1",
+        make=broadcast_samples.mirrored_batch,
+        value=broadcast_samples.ORIGIN,
+    ),
 ]
 
 # Reports of needs belong to feature level 5.

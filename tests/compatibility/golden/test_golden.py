@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from tests.compatibility.golden.archive_samples import decode_checkpoints, decode_slice
+from tests.compatibility.golden.broadcast_samples import origin_of_batch
 from tests.compatibility.golden.journal_sample import read_journal
 from tests.compatibility.golden.samples import (
     BINARY,
@@ -128,6 +129,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
         stream_records.decode, type_=BroadcastExpiry, where="golden"
     ),
     "stream-broadcast-origin.v1": lambda data: origin_in(((b"woodpecker.broadcast", data),), 41),
+    "stream-broadcast-batch.v1": origin_of_batch,
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,

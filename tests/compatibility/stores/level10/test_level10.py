@@ -14,9 +14,19 @@ from woodpecker.app import backup
 from woodpecker.app.backup.parts import Parts, restore_parts
 from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.streaming import Standalone
+from woodpecker.streaming.codec.records import BROADCAST_EXPIRIES, BROADCAST_KEYS, broadcast
+from woodpecker.streaming.core.records import BroadcastKey
+from woodpecker.streaming.metadata.store import StreamRecords
+
+SAMPLES = sorted(Path(__file__).parent.glob("*.tar.xz"))
+# The first sample was written before replicas, repeats of broadcasts and their stored terms.
+COMPLETE = [path for path in SAMPLES if path.name != "ef29041b.tar.xz"]
+with_complete_samples = pytest.mark.parametrize(
+    "unpacked", COMPLETE, indirect=True, ids=lambda path: path.name
+)
 
 
-@pytest.fixture(params=sorted(Path(__file__).parent.glob("*.tar.xz")), ids=lambda path: path.name)
+@pytest.fixture(params=SAMPLES, ids=lambda path: path.name)
 def unpacked(request, tmp_path):
     subprocess.run(["tar", "-C", tmp_path, "-xf", request.param], check=True)
     return tmp_path
@@ -62,3 +72,54 @@ async def test_its_channel_is_restored_under_another_name(unpacked):
     ):
         await restore_parts(store, client.environment, source, parts, ignore)
         await check_barriers(client, "copy")
+
+
+@with_complete_samples
+async def test_the_records_of_its_broadcasts_mean_what_they_meant(unpacked):
+    async with wp.connect(unpacked / "store") as store:
+        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+        expiries = (await records.all(BROADCAST_EXPIRIES)).values()
+        assert [one.record.ids for one in expiries] == [(2,), (3,)]
+        key = (await records.load(BROADCAST_KEYS.key("again"))).record
+        assert key == BroadcastKey(id=4, before=3)
+        results = (await records.load(broadcast(1))).record.results
+        assert sorted((one.partition, one.term) for one in results) == [(0, 1), (1, 1)]
+
+
+async def check_the_repeat(client):
+    await client.broadcast(["schemas"], b"a repeat", key="again")
+    schema, forged = [
+        one async for one in (await client.open_channel("schemas")).consume(end="tail")
+    ]
+    assert (schema.payload, schema.broadcast.id, schema.broadcast.key) == (b"schema", 4, "again")
+    assert (forged.payload, forged.broadcast) == (b"forged", None)
+
+
+async def state_of(channel, snapshots):
+    state = []
+    async with channel.replica(
+        lambda messages: state.extend(one.payload for one in messages),
+        load=lambda file: state.extend(file.read().split()),
+        snapshots=snapshots,
+    ):
+        return state
+
+
+@with_complete_samples
+@pytest.mark.parametrize("place", ["store", "restored"])
+async def test_its_key_snapshot_and_positions_are_still_valid(unpacked, place):
+    positions = list(map(wp.Position.from_string, (unpacked / "positions.txt").read_text().split()))
+    async with wp.connect(unpacked / place) as store:
+        if place == "restored":
+            await backup.restore(store, unpacked / "backup", ignore)
+        async with Standalone(store) as alone, alone.connect() as client:
+            await check_the_repeat(client)
+            snapshots = await store.open_log("accounts-state")
+            for name in ("accounts", "restored"):
+                channel = await client.open_channel(name)
+                for start in ("earliest", positions):
+                    found = [one.payload async for one in channel.consume(start, end="tail")]
+                    assert found == [b"later"] * 2
+                assert await state_of(channel, snapshots) == [b"saved"] * 2 + [b"later"] * 2
+            with pytest.raises(wp.InvalidRequest, match="another channel"):
+                await anext((await client.open_channel("rows")).consume(positions, end="tail"))
