@@ -1,10 +1,12 @@
 """pip replaces a release with this commit, which then runs the README's examples outside the checkout."""
 
+import shutil
 import subprocess
 import sys
 
 import pytest
 from tests.docs import test_readme as readme
+from tests.docs import test_vector_store as database
 from tests.docs.pages import ROOT
 
 from woodpecker import __version__
@@ -66,6 +68,12 @@ def test_the_installed_package(form, release, seaweed, shell):
     pip("install", "--no-compile", "pytest", "confluent-kafka")
     (shell.directory / "test_orders.py").write_text(readme.TEST)
     assert "1 passed" in shell.run("pytest test_orders.py")
+
+    # The package does not include the examples, so a user copies this one from a clone.
+    shutil.copytree(ROOT / "examples", shell.directory / "examples")
+    pip("install", "--no-compile", "numpy")
+    pip("install", "--no-compile", "--no-deps", database.DATA)
+    database.check_the_output(shell.run(database.EMBEDDED))
 
     shell.use_bucket(seaweed)
     readme.check_the_service(shell)
