@@ -17,6 +17,7 @@ MODULES = [
     "tests.faults.upgrades.roles",
     "tests.faults.upgrades.spares",
     "tests.faults.upgrades.joins",
+    "tests.faults.upgrades.replicas",
     "tests.faults.splits",
     "tests.faults.joins",
     "tests.faults.bank",

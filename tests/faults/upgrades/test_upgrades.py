@@ -17,6 +17,7 @@ OTHERS = [
     "roles-to-members",
     "upgrade-to-joins",
     "upgrade-with-backlog",
+    "upgrade-to-replicas",
 ]
 
 
