@@ -73,23 +73,6 @@ async def test_a_channel_that_an_older_version_restored_accepts_its_originals_po
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_the_original_accepts_the_position_of_a_message_that_its_copy_got_from_it():
-    async with serving() as (here, service):
-        orders = await service.native.create_channel("orders")
-        await send(orders, range(3))
-        await here.back_up()
-        await send(orders, range(3, 6))
-        await bring_back(here, service, "orders=copy")
-        await send(copy := await service.native.open_channel("copy"), [9])
-        *_, common, own = await take(copy.consume(), 4)
-        assert await read(orders, start=common.position.after()) == [3, 4, 5]
-        for reader in (orders.consume(own.position), orders.consume(end=own.position)):
-            with pytest.raises(wp.InvalidRequest, match=FOREIGN):
-                await anext(reader)
-
-
-@pytest.mark.deep
-@on_virtual_time
 async def test_a_restored_subscription_takes_the_original_position_of_a_message_as_an_ack():
     async with serving() as (here, service):
         orders = await service.native.create_channel("orders")
@@ -105,20 +88,3 @@ async def test_a_restored_subscription_takes_the_original_position_of_a_message_
             with pytest.raises(wp.InvalidRequest, match=FOREIGN):
                 await subscription.ack_through(lost)
             assert delivered[1].position < subscription.position <= delivered[2].position
-
-
-@pytest.mark.deep
-@on_virtual_time
-async def test_restored_partitions_share_only_the_seqs_that_were_written_since():
-    async with serving() as (here, service):
-        orders = await service.native.create_channel("orders", partitions=2, own_log=True)
-        for number in range(2):
-            await send(orders.partition(number), range(3))
-        await here.back_up()
-        await bring_back(here, service, "orders=copy")
-        first, second = map((await service.native.open_channel("copy")).partition, range(2))
-        (later,) = await send(second, [3])
-        await send(first, [4])
-        assert await read(first, start=later) == [4]
-        with pytest.raises(wp.InvalidRequest, match=FOREIGN):
-            await read(first, start=(await take(second.consume(), 1))[0].position)

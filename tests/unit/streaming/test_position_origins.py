@@ -136,7 +136,7 @@ USES = {
 
 @pytest.mark.parametrize("use", USES)
 @on_virtual_time
-async def test_a_position_of_a_deleted_channel_or_of_another_log_is_refused(use):
+async def test_a_position_of_a_deleted_channel_or_of_another_partition_is_refused(use):
     async with a_channel(5) as (client, deleted):
         stored = (await anext(deleted.consume())).position.after().to_string()
         await client.delete_channel("jobs")
@@ -146,7 +146,8 @@ async def test_a_position_of_a_deleted_channel_or_of_another_log_is_refused(use)
         async with first.subscribe("old"):
             pass
         other = await client.create_channel("other", partitions=2, own_log=True)
-        points = [await other.partition(number).read_point() for number in range(2)]
+        others = [channel.partition(1), other.partition(0), other.partition(1)]
+        points = [await one.read_point() for one in others]
         for position in (Position.from_string(stored), *points):
             with pytest.raises(wp.InvalidRequest, match=f"{FOREIGN} 'jobs'"):
                 await USES[use](first, position)
@@ -169,31 +170,15 @@ async def test_a_start_in_a_deleted_channel_can_still_be_caught_as_out_of_range(
         assert await numbers(channel.consume(error.earliest, end="tail")) == [0, 1, 2]
 
 
-@pytest.mark.parametrize("name", ["other", "other:1"])
-@pytest.mark.parametrize("use", sorted(USES.keys() - {"starts", "ack"}))
 @on_virtual_time
-async def test_a_position_of_another_channel_in_the_same_log_works_and_warns(use, name, caplog):
-    async with a_channel(3) as (client, channel):
-        await client.create_channel("other", partitions=2)
-        other = await client.open_channel(name)
-        assert other.pchannel == channel.pchannel
-        async with channel.subscribe("old"), other.producer() as producer:
-            position = await producer.send(b"mark")
-        await fill(channel, 2, first=3)
-        await USES[use](channel, position)
-        assert await numbers(channel.consume(position, end="tail")) == [3, 4]
-        assert await numbers(channel.consume(end=position)) == ([] if use == "trim" else [0, 1, 2])
-        assert caplog.text.count("'jobs' was given a position of another partition") == 1
-
-
-@on_virtual_time
-async def test_lists_acks_and_replicas_refuse_a_position_of_the_same_log():
+async def test_a_position_of_another_channel_is_refused_although_the_log_is_the_same():
     async with a_channel(3) as (client, channel):
         other = await client.create_channel("other", partitions=2)
         position = await channel.read_point()
         assert other.partition(0).pchannel == channel.pchannel
         async with other.partition(0).replica(len) as replica:
             for call in (
+                lambda: USES["start"](other.partition(0), position),
                 lambda: USES["starts"](other.partition(0), position),
                 lambda: USES["ack"](other.partition(0), position),
                 lambda: USES["catch_up"](other, position),

@@ -12,7 +12,6 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.connection.calls import (
@@ -22,7 +21,6 @@ from woodpecker.streaming.client.connection.calls import (
 )
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
-from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.values import (
     NO_STOP,
     EndForm,
@@ -54,19 +52,6 @@ def origin_of(info: ChannelInfo) -> PartitionId:
     return PartitionId(info.vcid, int(info.name.rpartition(":")[2]) if info.topic else 0)
 
 
-def is_foreign(origin: PartitionId, info: ChannelInfo) -> bool:
-    """Return whether a position is surely neither of this partition nor of a restored one's original."""
-    if origin.vcid in (0, info.vcid):
-        return False
-    return origin.number != origin_of(info).number or not is_restored(info.pchannel)
-
-
-def refuse_foreign(origin: PartitionId | None, info: ChannelInfo) -> None:
-    """Raise InvalidRequest for another partition's position, even if the leader takes it [C805]."""
-    if origin is not None and is_foreign(origin, info):
-        raise InvalidRequest(origin.differs_from(info.name))
-
-
 class Layout:
     """The partitions that one handle covers. Only those of a whole channel ever change.
 
@@ -85,7 +70,6 @@ class Layout:
         self.first_number = origin_of(self.first).number
         self.is_whole = is_whole
         self.divided_by: set[int] = set()
-        self._has_warned = False
         self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
         self._doubts = self._resolved = 0
@@ -146,30 +130,23 @@ class Layout:
         points = await in_waves(self.read_point, await self.current(), REFRESHES_AT_ONCE)
         return [point.position for point in points]
 
-    async def index_of(self, position: Position, *, is_strict: bool = False) -> int:
+    async def index_of(self, position: Position) -> int:
         """Return which of the partitions has the number that a position names.
-
-        A single partition takes any position and leaves the check to its leader, unless
-        ``is_strict`` [C805].
 
         Raises: InvalidRequest: there is none, or there are several and the position names none.
         """
         await self.catch_up()
         if position.partition is not None and position.partition >= len(self.partitions):
             await self.current()
-        if len(self.partitions) == 1 and not is_strict:
-            self._warn_of_foreign(position.origin)
-            return 0
         return self.known_index_of(position)
 
     def known_index_of(self, position: Position) -> int:
-        """Do the same as a strict ``index_of`` without looking for added partitions."""
+        """Do the same as ``index_of`` without looking for added partitions."""
         if (origin := position.origin) is None:
             self.require_one("a position")
             return 0
         if not 0 <= (index := origin.number - self.first_number) < len(self.partitions):
             raise InvalidRequest(origin.differs_from(self.first.name))
-        refuse_foreign(origin, self.partitions[index])
         return index
 
     async def may_have_several(self) -> bool:
@@ -219,18 +196,6 @@ class Layout:
             self.require_one(f"the position {start.value}")
         if stop.form is EndForm.POSITION:
             self.require_one(f"the position {stop.value}")
-        self._warn_of_foreign(start.origin)
-        self._warn_of_foreign(stop.origin)
-
-    def _warn_of_foreign(self, origin: PartitionId | None) -> None:
-        if origin is not None and not self._has_warned and is_foreign(origin, self.first):
-            self._has_warned = True
-            text = (
-                f"channel {self.first.name!r} was given a position of another partition. That works "
-                "only while both share a log, or for a message that a restore has copied: give a "
-                "position of this partition, or a time"
-            )
-            log_visibly(_log, logging.WARNING, text)
 
     def require_one(self, what: str) -> None:
         """Raise InvalidRequest if there are several partitions, because ``what`` needs one."""

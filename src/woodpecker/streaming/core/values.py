@@ -58,7 +58,7 @@ class Position(_WithOrigin):
     """The place of a message in its partition. Positions are ordered by ``seq`` and ``index``.
 
     To resume a read later, store ``to_string()`` or a pickle. Both keep the partition that the
-    position came from, so other partitions refuse it or warn, even that of a channel that was created
+    position came from, so any other partition refuses it, even that of a channel that was created
     again with the same name. A position that you build from the five fields lacks this protection.
     The last three fields and the partition do not take part in comparisons.
 

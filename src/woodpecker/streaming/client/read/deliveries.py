@@ -15,7 +15,7 @@ from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerErr
 from woodpecker.runtime.closing import Closing
 from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.connection.lanes import Lanes
-from woodpecker.streaming.client.layout import Layout, origin_of, refuse_foreign
+from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
@@ -287,8 +287,6 @@ class ChannelDeliveries:
                 f"start has an entry for partition {wanted}, but this handle to "
                 f"{layout.first.name!r} has only partitions 0 to {count - 1}"
             )
-        for number, start in self._starts.items():
-            refuse_foreign(start.origin, layout.partitions[number])
         for number, stop in enumerate(self._stops or [asked.stop] * count):
             self._add(self._starts.get(number, asked.start), stop)
         if asked.stop.form not in (EndForm.TAIL, EndForm.POSITION):
@@ -335,8 +333,8 @@ class Consumption(Closing, Generic[Item]):
     Raises:
         OutOfRange: The next message has been removed. The error's attribute ``earliest`` is the
             first seq that can still be read.
-        InvalidRequest: ``start`` or ``end`` is a position of a deleted channel or another log.
-            This error is also an ``OutOfRange``.
+        InvalidRequest: ``start`` or ``end`` is a position of another partition or channel. This
+            error is also an ``OutOfRange``.
         NotFound: The channel was deleted.
         Corrupt: Stored data is damaged.
     """

@@ -161,7 +161,7 @@ class ChannelReplica(BaseReplica):
         _check_seconds("timeout_s", timeout_s)
         self._check()
         async with asyncio.timeout(timeout_s):
-            number = await self._layout.index_of(position, is_strict=True)
+            number = await self._layout.index_of(position)
             await self._check_position(number, position)
             await self._reach({number: position.after()}, "wait_for")
 

@@ -21,13 +21,14 @@ from woodpecker.errors import (
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
-from woodpecker.streaming.client.layout import is_foreign, origin_of
+from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.places import start_at
 from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -218,8 +219,10 @@ class PartitionSubscription:
         position = message if isinstance(message, Position) else message.position
         if (origin := position.origin) is not None and origin.vcid not in (0, self._info.vcid):
             # A restored channel has its original's messages, with the same seqs and ticks.
-            is_known = position < acks.done or acks.awaits(position)
-            if is_foreign(origin, self._info) or not is_known:
+            may_be_original = (
+                is_restored(self._info.pchannel) and origin.number == origin_of(self._info).number
+            )
+            if not (may_be_original and (position < acks.done or acks.awaits(position))):
                 raise InvalidRequest(origin.differs_from(self._info.name))
         try:
             if is_through:

@@ -7,23 +7,18 @@ Such a log uses seqs and offsets a second time. The place where it continued is 
   seq. Kafka's consumers are told that their leader epoch ended at the fork.
 - [C802] A position that names its partition is accepted only there, and in a restored copy of that
   partition up to the end that was restored.
-- [C805] Older versions accepted any position, so one of another partition is still accepted where
-  its seq means the same: in the same log, and in the original of a restored copy. A copy whose
-  restore noted no originals accepts every position that may be of its original.
+- [C805] The restores of older versions noted no originals, so such a copy accepts every position
+  that may be of its original.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import field
-from typing import TYPE_CHECKING, NamedTuple
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position
-
-if TYPE_CHECKING:
-    from woodpecker.streaming.core.tables.channels import Vchannel
 
 # Kafka's leader epochs have 31 bits, which is enough for the seconds from 2023 to 2091.
 _FIRST_SECOND = 1_672_531_200
@@ -52,14 +47,6 @@ class Fork:
     is_loss: bool = False
     originals: dict[int, dict[int, int]] = field(default_factory=dict)
     follows_other: bool = False
-
-
-class LogFacts(NamedTuple):
-    """What a leader knows of its log. ``is_restored`` says that it was made for a restored channel."""
-
-    term: int
-    channels: Mapping[int, Vchannel]
-    is_restored: bool
 
 
 def term_after_restore(known: Iterable[int], now_us: int) -> int:
@@ -149,21 +136,10 @@ class History:
             return _refusal(position, fork, "discard what you have read since the backup", -1)
         return None if is_own else foreign(origin, name)
 
-    def shares(self, position: Position, own: PartitionId, log: LogFacts) -> bool:
-        """Return whether the position of another partition is a place in this log too [C805]."""
-        origin = position.origin
-        if origin is None or origin.vcid in (0, own.vcid):
-            return False
-        if (other := log.channels.get(origin.vcid)) and origin.created_tick in (0, other.tick):
-            # Restored partitions keep the seqs of the logs that they came from, which may differ.
-            return not log.is_restored or all(position.seq >= one.seq for one in self.forks[:1])
-        if origin.number != own.number:
-            return False
-        if log.is_restored:
-            return origin.created_tick in (0, own.created_tick) and not self.originals_of(own.vcid)
-        # A copy has a later vcid, and its own messages have terms that its original never had.
-        is_of_copy = origin.created_tick == own.created_tick and origin.vcid > own.vcid
-        return is_of_copy and 0 < position.term <= log.term
+    def may_be_unnoted_original(self, origin: PartitionId, own: PartitionId) -> bool:
+        """Return whether a restored partition must take another one for its original [C805]."""
+        is_alike = origin.number == own.number and origin.created_tick in (0, own.created_tick)
+        return is_alike and not self.originals_of(own.vcid)
 
     def originals_of(self, vcid: int) -> dict[int, int]:
         """Return the earlier vcids of a restored partition, with the ends that were restored."""

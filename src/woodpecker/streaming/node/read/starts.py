@@ -10,7 +10,7 @@ from dataclasses import replace
 from woodpecker.errors import OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.search import read_low
-from woodpecker.streaming.core.backup.history import LogFacts, of_later_copy, of_no_leader
+from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Vchannel
@@ -65,10 +65,11 @@ async def checked_channel(place: Serving, vcid: int, given: Start | Stop) -> Vch
         position = Position(given.value, given.index, term=given.term).of(given.origin)
         own = PartitionId(vcid, channel.number, channel.tick)
         refusal = place.history.refusal_of_origin(position, own, channel.name)
-        log = LogFacts(place.term, place.sequencer.fold.vchannels, is_restored(place.name))
         if refusal and refusal.reason != FOREIGN:
             raise Refused(refusal)
-        if refusal and not place.history.shares(position, own, log):
+        if refusal and not (
+            is_restored(place.name) and place.history.may_be_unnoted_original(given.origin, own)
+        ):
             kept = await _start_for(place, vcid, Position(0))
             raise Refused(replace(refusal, earliest=kept.position.seq))
     return channel
