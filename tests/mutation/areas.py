@@ -40,13 +40,14 @@ AREAS = {
         """app/repair/*.py client/repair.py streaming/core/backup/adoption.py
         streaming/core/backup/history.py streaming/core/backup/notes.py
         streaming/core/backup/repairing.py streaming/core/backup/stamps.py""",
-        """unit/*/test_repair*.py unit/streaming/core/test_restoring.py unit/client/test_verify.py
+        """unit/repair/test_*.py unit/*/test_repair*.py unit/client/test_cut_off_writer.py
+        unit/streaming/core/test_restoring.py unit/client/test_verify.py
         unit/client/test_old_metadata.py unit/client/test_forgotten_segment.py
         unit/client/test_option_notes.py simulation/test_rewind.py simulation/test_old_service.py
         simulation/test_lost_journals.py simulation/test_operator_history.py
         simulation/test_service_notes.py simulation/test_unreadable_logs.py
         integration/logs/test_repair.py integration/stores/test_second_metadata.py
-        models/test_backup_protocol.py""",
+        compatibility/stores/test_lost_sqlite.py models/test_backup_protocol.py""",
         ("stream-restores", "stream-stamps", "stream-logins"),
     ),
     "transactions": Area(

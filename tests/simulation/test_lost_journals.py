@@ -344,3 +344,84 @@ def test_a_store_without_notes_or_journals_returns_in_one_repair_with_a_count_of
         assert len(await site.operator.list_logs()) == 1
 
     play(story)
+
+
+def test_a_log_that_went_on_in_dead_journals_is_opened_only_by_accepting_the_loss():
+    async def story(site):
+        await site.write("object")
+        old = await site.world.records.list("meta/")
+        await site.write("quorum")
+        await site.stop_journals()
+        await site.forget_new_notes("options")
+        await site.put_back(old)
+        findings = (await plan_repair(site.operator.environment)).findings
+        assert findings.problems and not findings.changes
+        assert await site.repair(accept_loss=True) == []
+        assert await site.read() == ("quorum", ["object"])
+        assert (await site.operator.environment.catalog.read("a")).losses
+
+    play(story)
+
+
+def test_accepting_a_loss_changes_no_current_log_whose_journals_are_merely_down():
+    async def story(site):
+        await site.write("quorum")
+        await site.stop_journals()
+        assert await site.repair(accept_loss=True) == []
+        assert site.findings.unknown and not site.findings.changes
+        await site.start_journals()
+        assert await site.read() == ("quorum", ["quorum"])
+
+    play(story)
+
+
+def test_a_current_store_of_an_older_version_is_only_told_to_count_its_journals():
+    async def story(site):
+        await site.write("quorum")
+        await site.forget_new_notes()
+        assert await site.repair() == []
+        (unknown,) = site.findings.unknown
+        assert "--journals COUNT" in unknown and not site.findings.changes
+
+    play(story)
+
+
+def test_an_open_segment_that_cannot_be_fenced_needs_consent():
+    async def story(site):
+        await site.write("object", "quorum")
+        old = await site.world.records.list("meta/")
+        await (await site.operator.open_log("a")).alter(linger_ms=1)
+        await site.stop_journals()
+        await site.put_back(old)
+        assert await site.repair() == ["journals"]
+        assert await site.repair(accept_loss=True) == []
+        assert await site.read() == ("quorum", ["object"])
+        # One warning is about the silent journals, and one about the writer that may still run.
+        assert len(site.findings.warnings) == 2
+
+    play(story)
+
+
+@pytest.mark.parametrize("has_notes", [False, True])
+def test_segments_that_the_journals_have_released_are_not_taken_for_empty(has_notes):
+    async def story(site):
+        await site.write("object")
+        old = await site.world.records.list("meta/")
+        await site.write("quorum")
+        log = await site.operator.open_log("a")
+        await log.recover()
+        await log.trim(2)
+        await site.operator.run_background()
+        await asyncio.sleep(30)
+        if not has_notes:
+            await site.forget_new_notes("note-|names")
+        await site.put_back(old)
+        env = site.operator.environment
+        findings = await apply_repair(env, await plan_repair(env))
+        assert bool(findings.problems) != has_notes
+        if has_notes:
+            assert await log.tail() == 2
+        else:
+            assert "from segment 0 on" in str((await plan_repair(env, accept_loss=True)).findings)
+
+    play(story)

@@ -294,6 +294,7 @@ def test_a_topic_that_an_earlier_release_has_replaced_gets_a_generated_name():
         await story.repair()
         found = await story.client.open_channel(f"recovered-{vcid}")
         assert [one.payload async for one in found.consume(end="tail")] == list(values.values())
+        assert not (await story.repair()).changes
         await story.client.delete_channel(found.name)
         await story.check()
 

@@ -69,6 +69,8 @@ def test_a_repair_asks_for_the_journals_of_a_closed_segment_instead_of_waiting_f
         (problem,) = (await history.repair_once()).problems
         assert "could not be read" in problem
         assert "Start the members" in problem
+        # That command would give up entries of the open segment, which the journals do not hold.
+        assert "log recover" not in problem
         await history.recover()
         await history.check_messages()
 
