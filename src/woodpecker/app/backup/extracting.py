@@ -32,6 +32,7 @@ from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.extracting import Txn, is_committed
 from woodpecker.streaming.core.backup.history import History
+from woodpecker.streaming.core.backup.restoring import subscription_within
 from woodpecker.streaming.core.batch_meta import AbortTxn, Data, TxnRecords
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import BackwardCount, delivered
@@ -323,6 +324,8 @@ def _add_cursors(fold: Fold, log: StoredLog) -> None:
     for name, cursor in log.cursors.items():
         if (vcid := vcid_of(name)) and vcid in fold.vchannels:
             state = decode_cursor(cursor.data, position=cursor.position, where=f"cursor {name!r}")
+            # The oldest versions copied the cursors after the entries, so they may be ahead [C46].
+            state = subscription_within(state, fold)
             record = record_of((vcid, name.partition(".")[2]), None, state)
             assert isinstance(record, SetSubscription)
             fold.subscriptions.put((vcid, record.name), record.row)
