@@ -10,6 +10,7 @@ from tests.unit.backup.place_kit import ignore, site
 
 import woodpecker as wp
 from woodpecker.app import backup
+from woodpecker.client.retention import drop_trimmed
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
@@ -76,3 +77,58 @@ async def test_any_other_store_needs_a_name(kind, is_recorded):
             for _ in range(3):
                 await assert_needs_a_name(place)
                 await here.back_up()
+
+
+@pytest.mark.parametrize("is_recorded", [True, False], ids=["today", "older versions"])
+@pytest.mark.parametrize(
+    ("change", "continues"),
+    [
+        ("nothing", True),
+        ("appended", True),
+        ("trimmed away", True),
+        ("replaced the empty log", True),
+        ("replaced", False),
+        ("replaced and trimmed away", False),
+        ("rolled back", False),
+        ("rolled back and appended", False),
+        ("lost", False),
+    ],
+)
+@on_virtual_time
+async def test_a_store_at_a_new_path_continues_the_old_one_only_with_all_its_entries(
+    change, continues, is_recorded
+):
+    async def without_record(one):
+        return replace(await here.place().index(one), continues=None)
+
+    async with site() as here:
+        objects, place = here.source.inner._bucket.objects, here.place()
+        await here.store.create_log("empty")
+        await here.append("kept", 1)
+        without = dict(objects)
+        await here.append("log", 1)
+        earlier = dict(objects)
+        await here.append("log", 2)
+        await here.back_up()
+        await asyncio.sleep(60)
+        if change == "replaced the empty log":
+            await here.store.delete_log("empty")
+            await here.append("empty", 1)
+        elif not continues:
+            objects.clear()
+            objects.update(earlier if "rolled back" in change else without)
+        if "appended" in change or change in ("replaced", "replaced and trimmed away"):
+            for _ in range(3):
+                log = await here.append("log", 2)
+        if "trimmed" in change:
+            log = await here.append("log", 1)
+            await log.trim(await log.tail() - 1)
+            await drop_trimmed(here.store.environment, "log")
+        here.store.environment.url = "s3://bucket/moved"
+        last = await here.back_up(is_full=True)
+        if not is_recorded:
+            place.index = without_record
+        if continues:
+            assert await place.find(None) == last
+        else:
+            await assert_needs_a_name(place)
