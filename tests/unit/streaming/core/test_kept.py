@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import accumulate, pairwise
+
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -36,3 +39,31 @@ def test_it_goes_on_after_all_is_gone() -> None:
     marks = left(written((), 0, 5, 100, 1_000), 5)
     assert size_of(marks) == 0
     assert size_of(written(marks, 7, 8, 200, 30)) == 30
+
+
+@pytest.mark.parametrize("size", [LEAST_BYTES // 3, LEAST_BYTES, 1 << 20])
+def test_a_channel_that_keeps_growing_has_few_marks_and_no_wide_gap(size):
+    marks, totals = (), list(accumulate([size] * 2000, initial=0))
+    for seq in range(2000):
+        marks = written(marks, seq, seq + 1, 10 * seq, size)
+        assert len(marks) <= MOST_MARKS
+        assert (marks[0], marks[-1]) == ((0, -1, 0), (seq + 1, 10 * seq, totals[seq + 1]))
+        widest = max(size, LEAST_BYTES, totals[seq + 1] // SHARE)
+        assert all(0 < after[2] - before[2] <= widest for before, after in pairwise(marks))
+    assert [total for _, _, total in marks] == [totals[seq] for seq, _, _ in marks]
+
+
+def test_a_channel_that_is_trimmed_as_it_grows_stays_as_exact_as_a_new_one():
+    marks, size = (), 1 << 20
+    for seq in range(1000):
+        marks = left(written(marks, seq, seq + 1, seq, size), seq - 9)
+        assert size_of(marks) == min(seq + 1, 10) * size
+
+
+@pytest.mark.parametrize(
+    ("from_seq", "from_tick", "size"),
+    [(9, 0, 70), (10, 0, 40), (0, 100, 70), (0, 101, 40), (20, 0, 0), (0, 201, 0), (99, 999, 0)],
+)
+def test_a_stretch_counts_until_its_last_message_is_gone(from_seq, from_tick, size):
+    marks = ((5, -1, 500), (10, 100, 530), (20, 200, 570))
+    assert size_of(left(marks, from_seq, from_tick)) == size
