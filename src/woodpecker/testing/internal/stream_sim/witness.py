@@ -60,9 +60,11 @@ class StreamWitness(Witness):
             self._check_order(orders_of(begun), record)
         if record.state is not BroadcastState.PENDING:
             return
-        # Only broadcasts below feature level 10 take locks.
-        for other in self._pending.values() if record.options is None else ():
-            if not set(other.resources).isdisjoint(record.resources):
+        # Only broadcasts that were requested below feature level 10 take locks. One that waited for
+        # its lock during the upgrade may overlap a newer one, and is ordered by its id instead.
+        for other in self._pending.values():
+            take_locks = record.options is None and other.options is None
+            if take_locks and not set(other.resources).isdisjoint(record.resources):
                 self._fail("S12", f"{record} began while {other} held one of its resources")
         self._pending[record.id] = record
 
