@@ -334,7 +334,9 @@ def _set_nothing_aside(monkeypatch):
 
 def _lend_at_once(monkeypatch):
     monkeypatch.setattr(disk_space, "may_lend", lambda *_: True)
-    fill_and_remedy("lower", "a slower program")
+    # Whether the lent space is gone for good depends on the timing, which differs by mode.
+    for mode in (Kind.QUORUM, Kind.FILE, Kind.OBJECT):
+        fill_and_remedy("lower", "a slower program", mode)
 
 
 def _go_by_the_clock(monkeypatch):
