@@ -15,6 +15,8 @@ import woodpecker as wp
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair import service, service_evidence, service_survey
 from woodpecker.app.repair.logins import login_holds
+from woodpecker.core import silent_writers
+from woodpecker.core.ids import NO_BLOCK
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.streaming.codec.records import ACCESS, KAFKA_BROKERS, STAMP
 from woodpecker.streaming.core.access.grants import Quota
@@ -202,8 +204,11 @@ async def a_retention_that_only_the_journals_have(history):
     await history.create("a", 1, retention_age_s=LONG_S // 2)
     await history.wait()
     snapshot = snapshot_of(history.town)
-    await history.keep_longer("a")
-    await recovers(history, snapshot)
+    # Journals confirm a dead writer's last entries themselves [L56], but only after some seconds,
+    # and those of older versions never do.
+    with patch.object(silent_writers, "confirmed", lambda *_: NO_BLOCK):
+        await history.keep_longer("a")
+        await recovers(history, snapshot)
 
 
 # --- stores of earlier releases ---
