@@ -18,7 +18,14 @@ from typing import ClassVar
 
 import pytest
 
-from woodpecker.errors import AlreadyExists, Closed, Conflict, InvalidRequest, NotFound
+from woodpecker.errors import (
+    AlreadyExists,
+    Closed,
+    Conflict,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+)
 from woodpecker.storage.base import Buffer, ObjectInfo, ObjectStore
 from woodpecker.storage.creating import checks_writes, create_checked
 from woodpecker.testing.conformance.store_fixtures import StoreFixtures
@@ -415,17 +422,29 @@ class ObjectStoreSuite(CreatingStoreSuite):
         stores = [opened() for _ in range(RIVALS)]
         await stores[0].create(RECORD, b"0")
 
-        async def add(store: ObjectStore, times: int) -> None:
-            while times:
+        async def add(store: ObjectStore, number: bytes) -> None:
+            may_be_there = False
+            while True:
                 data, info = await store.get(RECORD)
+                if may_be_there and number in bytes(data).split():
+                    return
                 try:
-                    await store.replace(RECORD, b"%d" % (int(bytes(data)) + 1), etag=info.etag)
+                    await store.replace(RECORD, bytes(data) + b" " + number, etag=info.etag)
                 except Conflict:
                     continue
-                times -= 1
+                except OutcomeUnknown:
+                    # A directory says so if rivals have written many versions during the call.
+                    may_be_there = True
+                else:
+                    return
 
-        await asyncio.gather(*(add(store, 10) for store in stores))
-        assert await read(stores[0], RECORD) == b"40"
+        async def add_ten(store: ObjectStore, first: int) -> None:
+            for number in range(first, first + 10):
+                await add(store, b"%d" % number)
+
+        await asyncio.gather(*(add_ten(one, 1 + 10 * at) for at, one in enumerate(stores)))
+        numbers = sorted(map(int, (await read(stores[0], RECORD)).split()))
+        assert numbers == list(range(1 + 10 * RIVALS))
 
     async def test_probe_finds_compare_and_swap_and_cleans_up(self, store: ObjectStore) -> None:
         assert await store.probe("compare_and_swap") is None
