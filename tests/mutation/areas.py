@@ -66,6 +66,7 @@ AREAS = {
         "streaming/core/archive/*.py streaming/node/archive/*.py streaming/core/tables/archive.py",
         """unit/streaming/*/test_*archive*.py unit/streaming/*/test_compaction*.py
         unit/streaming/core/test_joining.py unit/streaming/core/test_kept.py
+        unit/streaming/core/test_small_rules.py unit/streaming/core/test_queued_steps.py
         unit/streaming/core/test_slowing.py unit/streaming/node/test_freeing.py
         unit/streaming/node/test_keeping.py unit/streaming/node/test_few_rewrites.py
         unit/streaming/node/test_trimmed_segments.py unit/streaming/test_freed_space.py

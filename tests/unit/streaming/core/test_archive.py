@@ -151,6 +151,7 @@ def test_an_object_name_gives_its_leader_and_token_back():
         (False, 1 << 20, 8, True),
         (True, 1 << 20, 8, False),
         (True, 100, 8, True),
+        (True, 1 << 20, merging.MOST, False),
         (True, 1 << 20, merging.MOST + 1, True),
     ],
 )
@@ -165,3 +166,11 @@ def test_a_few_large_slices_are_left_to_the_next_compaction(compact, size_bytes,
         log.control(ChangeArchives(objects=objects, extensions=(extension(log, meta, one),)))
     runs = merging.runs_without_joins(log.fold, 1, DEFAULTS, 0, lambda _: False)
     assert any(run.fate is merging.Fate.MERGE for run in runs) == is_merged
+
+
+def test_the_changes_of_a_hundred_channels_share_one_record():
+    places = tuple((7, at) for at in range(7))
+    changes = [Extension(vcid, 0, 1, 1, 1) for vcid in range(50)]
+    changes += [Replacement(vcid, places * 4, ()) for vcid in range(50)]
+    (record,) = archive.records_of(changes, {})
+    assert [*record.extensions, *record.replacements] == changes

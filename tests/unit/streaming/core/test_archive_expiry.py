@@ -286,3 +286,9 @@ def test_a_message_expires_once_it_is_older_than_the_retention_age():
     assert not purging.has_expired(fold, 0, 7, 10 * SECOND_US + 7)
     assert purging.has_expired(fold, 0, 7, 10 * SECOND_US + 8)
     assert not purging.has_expired(a_fold([]), 0, 7, 10**15)
+
+
+def test_a_channel_without_slices_has_none_to_purge_however_vague_its_start():
+    fold = a_fold([])
+    trim(fold, seq=7, offset=5)
+    assert not purging.has_inexact_start(fold, 0)

@@ -80,6 +80,13 @@ def test_only_slices_near_a_start_that_moves_may_go_soon():
     assert soon(fold) == [False] * 4
 
 
+def test_the_distance_of_a_slice_counts_from_the_present_start():
+    fold = a_fold([10] * 9, span_us=5 * MINUTE_US)
+    trim(fold, offset=500)
+    soon = [merging.may_go_soon(fold, 0, one, SMALL) for one in fold.archives[0].slices]
+    assert soon == [True, True, True, False]
+
+
 @pytest.mark.parametrize(
     ("sizes", "objects"),
     [

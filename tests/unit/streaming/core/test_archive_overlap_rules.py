@@ -66,6 +66,7 @@ def test_a_cut_also_removes_the_slices_that_earlier_rounds_have_yet_to_record():
     rounds = Unrecorded(fold := a_fold([10, 10]))
     assert (rounds.last_slice(0), rounds.removed_end(0)) == (B, (30, 0))
     begin(rounds, 30, 40, C)
+    assert (rounds.last_slice(0), rounds.removed_end(0)) == (C, (40, 0))
     begin(rounds, 40, 60, D, E)
     begin(rounds, 60, 70)
     assert (rounds.last_slice(0), rounds.removed_end(0)) == (E, (60, 0))

@@ -122,6 +122,7 @@ def test_slices_are_joined_when_they_reach_their_goal_or_can_get_no_more(vcid, s
         ([49_995] + [5] * 8, "waiting 1, merge 8"),
         ([49_990] + [5] * 10 + [1000], "waiting 1, merge 10, waiting 1"),
         (HALF + [49_990] + [5] * 8, "settled 1, waiting 1, merge 8"),
+        ([1000] * 49 + [990] + [5] * 10, "waiting 50, merge 10"),
         ([49_990] + [5] * 7, "join 3, waiting 5"),
         ([49_990, 5, 5, 1000] + [5] * 8, "join 3, waiting 1, merge 8"),
         ([49_900, 100] + [5] * 8, "join 2, merge 8"),
@@ -155,7 +156,11 @@ def test_a_join_spans_at_most_an_eighth_of_the_retention_age(vcid, span_s, count
 
 @pytest.mark.parametrize(
     ("index_bytes", "plan"),
-    [(MOST_INDEX_BYTES // 4, "join 4, waiting 1"), (MOST_INDEX_BYTES // 2, "settled 5")],
+    [
+        (MOST_INDEX_BYTES // 4, "join 4, waiting 1"),
+        (MOST_INDEX_BYTES // 2 - 1, "settled 4, waiting 1"),
+        (MOST_INDEX_BYTES // 2, "settled 5"),
+    ],
 )
 def test_a_join_ends_where_its_index_would_become_too_large(index_bytes, plan):
     assert planned(a_fold([1000] * 5, index_bytes=index_bytes)) == plan
@@ -379,3 +384,8 @@ def test_an_object_is_long_lived_if_most_of_its_bytes_stay(staying, expiring, is
 def test_a_slice_stays_unless_it_expires_or_is_rewritten_soon(options, size_bytes, span_s, stays):
     fold = a_fold([size_bytes], span_us=span_s * SECOND_US, **options)
     assert merging.stays(fold, 0, *fold.archives[0].slices, SMALL) is stays
+
+
+def test_the_wait_for_a_storage_class_counts_from_the_first_message_of_each_slice():
+    fold = a_fold([50_000] * 9 + [2000], token=JOINS_BIT, span_us=DAY_US)
+    assert planned(fold, cold_storages={0}) == "settled 9, waiting 1"

@@ -165,3 +165,11 @@ def test_a_policy_that_returns_to_the_default_leaves_no_row():
     assert (table.of(1), table.of(2)) == (Policy(compact=True), DEFAULT_POLICY)
     table.set(1, Policy())
     assert not table
+
+
+def test_new_notes_on_a_slice_leave_no_dead_bytes_in_an_object_that_two_logs_share():
+    table, _ = objects()
+    at_once(table.retaining_slices([Archive(slices=(A,))]))
+    table.add_slices([replace(A, tombstones_us=6)], {}, 7)
+    table.drop_slices([A], 7)
+    assert table == {1: ArchiveObject(1, 0, 0, 100, live_bytes=10, others_bytes=90)}

@@ -156,6 +156,8 @@ def test_the_floor_of_a_log_is_the_lowest_start_of_its_channels():
     # Older levels do not forget the ``low`` of a channel that has become empty.
     fold.features, fold.offsets[1] = 4, Offsets(next=100, start=100)
     assert retention.start_floor(fold) == 18
+    fold.features = 5
+    assert retention.start_floor(fold) == 15
     fold.vchannels.clear()
     assert retention.start_floor(fold) == fold.next_seq
 
@@ -241,3 +243,16 @@ def test_a_trim_may_have_left_objects_that_were_never_recorded(level, seq, may_h
 def test_a_round_may_leave_the_end_of_an_archive_where_it_is_but_not_move_it_back():
     changes = [Extension(0, 20, end_seq, 100, 20) for end_seq in (19, 20, 21)]
     assert [rules.may_extend(a_fold([10]), one) for one in changes] == [False, True, True]
+
+
+def test_the_only_channel_of_a_log_is_archived_once_it_has_too_many_aborts():
+    fold = a_fold([])
+    fold.archives.clear()
+    fold.aborted_txns.update(dict.fromkeys(range(rules.MOST_ABORTS)))
+    assert not rules.is_archived(fold)
+    fold.aborted_txns[rules.MOST_ABORTS] = None
+    assert rules.is_archived(fold)
+
+
+def test_a_log_with_one_checkpoint_is_not_trimmed():
+    assert freeing.archive_trim_point(record_of(ref(90)), safe=99) == 0

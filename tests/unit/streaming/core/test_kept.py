@@ -67,3 +67,22 @@ def test_a_channel_that_is_trimmed_as_it_grows_stays_as_exact_as_a_new_one():
 def test_a_stretch_counts_until_its_last_message_is_gone(from_seq, from_tick, size):
     marks = ((5, -1, 500), (10, 100, 530), (20, 200, 570))
     assert size_of(left(marks, from_seq, from_tick)) == size
+
+
+def test_small_batches_share_a_mark():
+    marks = ()
+    for seq in range(14):
+        marks = written(marks, seq, seq + 1, 0, LEAST_BYTES // 4)
+    assert [seq for seq, _, _ in marks] == [0, 4, 8, 12, 14]
+
+
+def test_batches_share_a_mark_up_to_a_sixteenth_of_what_is_kept():
+    marks = written(written((), 0, 1, 0, 30 << 20), 1, 2, 0, 1 << 20)
+    assert [seq for seq, _, _ in written(marks, 2, 3, 0, 1 << 20)] == [0, 1, 3]
+    assert [seq for seq, _, _ in written(marks, 2, 3, 0, (1 << 20) + 1)] == [0, 1, 2, 3]
+
+
+def test_marks_are_thinned_to_a_sixteenth_only_once_they_are_too_many():
+    marks = tuple((seq, 0, seq << 20) for seq in range(MOST_MARKS))
+    assert written(marks[:-1], 46, 47, 0, 18 << 20) == (*marks[:-1], (47, 0, 64 << 20))
+    assert written(marks, 47, 48, 0, 17 << 20) == (*marks[::4], marks[-1], (48, 0, 64 << 20))

@@ -105,3 +105,12 @@ def test_only_the_heaviest_topics_give_way(rates, delayed, expected):
 
 def test_a_quiet_topic_is_not_slowed_however_many_others_there_are():
     assert topic_limit(MB, [], 10_000) == slowing.QUIET_BYTES_S
+
+
+def test_a_large_debt_is_repaid_at_the_speed_of_copying_even_if_merging_is_behind_too():
+    assert 80 < Log(debt_mb=1_000_000).run(300, offered=230, copies=100, merges=20)[-1] < 90
+
+
+def test_a_limit_does_not_fall_while_little_is_due():
+    quiet = Progress(passed_ms=1000, written_bytes=MB, copied_bytes=MB, debt_bytes=0)
+    assert slowing.step(Slowing(limit_bytes_s=100 * MB), quiet, DEFAULTS).limit_bytes_s == 100 * MB
