@@ -54,8 +54,9 @@ AREAS = {
         """streaming/core/txn/*.py streaming/node/txn/*.py streaming/core/tables/transaction*.py
         streaming/*/write/transaction*.py kafka/backend/transactions.py""",
         """unit/kafka/test_transaction*.py unit/kafka/test_read_committed.py
-        unit/kafka/test_native_isolation.py unit/streaming/core/test_txn_limits.py
+        unit/kafka/test_native_isolation.py unit/streaming/*/test_txn_*.py
         unit/streaming/core/test_spares.py unit/streaming/core/test_admission.py
+        unit/streaming/core/test_small_rules.py unit/streaming/core/test_orders.py
         unit/streaming/core/test_kafka_sessions.py unit/streaming/node/test_transactions.py
         unit/streaming/node/test_archive_isolation.py unit/streaming/test_whole_batches.py
         unit/streaming/test_producer_names.py unit/streaming/client/test_producing.py

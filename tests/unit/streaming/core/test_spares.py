@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 from woodpecker.streaming.core.txn import spares
 from woodpecker.streaming.core.txn.coordinator import Holder, size_of
@@ -61,3 +62,29 @@ def test_a_later_topic_of_the_same_name_does_not_claim_a_spare():
     row, left = replace(ENDED, phase=Phase.OPEN, participants=(old,)), left_by([old])
     (record,), unclaimed = spares.add(row, left, WHO, [replace(old, vcid=9)], log_id="log")
     assert (record.participants, unclaimed) == ((replace(old, vcid=9),), left)
+
+
+def test_age_is_counted_from_the_transaction_that_last_used_a_spare():
+    used, unused = partitions(2)
+    start = 5 * spares.KEPT_US
+    left = left_by([used], left_by([unused], number=start), number=start + 1)
+    assert left == ((used, start + 1), (unused, start))
+
+
+def test_a_request_that_adds_nothing_or_is_refused_opens_nothing_and_claims_nothing():
+    left = left_by(both := partitions(2))
+    assert spares.add(ENDED, left, WHO, [], log_id="log") == ([], ())
+    for row, who in ((None, WHO), (ENDED, Holder("id", 7, 1))):
+        refusal, unclaimed = spares.add(row, left, who, both[:1], log_id="log")
+        assert (isinstance(refusal, Refusal), unclaimed) == (True, left)
+
+
+def test_a_write_claims_a_spare_only_if_that_has_replaced_an_added_channel():
+    old, other = partitions(2)
+    new = replace(old, vcid=9)
+    row = replace(ENDED, phase=Phase.OPEN, participants=(old, new, other))
+    left = left_by([new, other])
+    assert spares.verify(row, left, WHO, [old]) == ((), left)
+    assert spares.verify(row, left, WHO, [new]) == ((), left[1:])
+    refusal, unclaimed = spares.verify(row, left, WHO, [other])
+    assert (isinstance(refusal, Refusal), unclaimed) == (True, left)

@@ -18,6 +18,7 @@ from tests.unit.streaming.node.kit import (
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.core.write.transactions import TOO_OLD
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -222,3 +223,49 @@ async def test_a_new_owner_gives_up_what_nobody_goes_on_with() -> None:
         assert (await describe(new, producing, 0)).state == "open"
         await asyncio.sleep(2)
         assert (await describe(new, producing, 0)).state == "aborted"
+
+
+@pytest.mark.parametrize("sign", ["batch", "keep-alive"])
+@on_virtual_time
+async def test_each_sign_of_life_gives_the_whole_time_anew(sign: str) -> None:
+    async with one_node() as (cluster, member):
+        producing = await produce(cluster, member, "a")
+        # The time before a transaction does not count against it.
+        await asyncio.sleep(5)
+        await producing.put(b"1", txn_number=0, begin=True, keep_alive_ms=3000)
+        for _ in range(3):
+            await asyncio.sleep(2.8)
+            if sign == "batch":
+                await producing.put(b"2", txn_number=0)
+            else:
+                await producing.stream.send(frames.KeepAlive(session=1, txn_number=0))
+        await asyncio.sleep(2.8)
+        assert (await describe(member, producing, 0)).state == "open"
+        await asyncio.sleep(0.5)
+        assert (await describe(member, producing, 0)).state == "aborted"
+
+
+@on_virtual_time
+async def test_no_sign_of_life_helps_a_transaction_that_is_too_old() -> None:
+    async with one_node(transaction_max_age_ms=5000) as (cluster, member):
+        producing = await produce(cluster, member, "a")
+        await producing.put(b"1", txn_number=0, begin=True)
+        for _ in range(4):
+            await asyncio.sleep(1)
+            await producing.put(b"2", txn_number=0)
+        await asyncio.sleep(1.5)
+        await producing.send(txn_number=0, commit=True)
+        assert (await producing.refusal()).refusal.reason == TOO_OLD
+
+
+@on_virtual_time
+async def test_an_abort_that_a_full_disk_has_refused_is_written_later() -> None:
+    async with one_node() as (cluster, member):
+        producing = await produce(cluster, member, "a")
+        await producing.put(b"1", txn_number=0, begin=True, keep_alive_ms=1000)
+        member.site.disk.is_full = True
+        await asyncio.sleep(3)
+        assert member.leader.sequencer.fold.open
+        member.site.disk.is_full = False
+        await asyncio.sleep(3)
+        assert (await describe(member, producing, 0)).state == "aborted"
