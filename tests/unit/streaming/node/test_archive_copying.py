@@ -1,0 +1,360 @@
+"""Rounds copy each delivered message once and in order, from memory or from a damaged log."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import aclosing
+
+import pytest
+from tests.seeds import seeds
+from tests.unit.kafka.isolation_kit import Transactions
+from tests.unit.streaming.node.archive_kit import pace_of, verified, watch_records
+from tests.unit.streaming.node.kit import VCID, one_node, produce, until
+from tests.unit.streaming.node.test_archive_compaction import a_topic
+from tests.unit.streaming.node.test_archive_joining import slices_of
+from tests.unit.streaming.node.test_archive_reading import control, natively
+from tests.unit.streaming.node.test_archive_rounds import (
+    OTHER,
+    archived,
+    copied,
+    entries_of,
+    shared_log,
+    start_of,
+)
+
+from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.core.archive.records import Policy, SetPolicy
+from woodpecker.streaming.core.batch_meta import Delete, Keep, Records
+from woodpecker.streaming.node.archive import archiver, rounds, scan, starts
+from woodpecker.streaming.node.archive.scan import LogScan, batches_of
+from woodpecker.streaming.node.archive.starts import Starts
+from woodpecker.streaming.node.read.ages import Ages
+from woodpecker.streaming.node.read.lineage import Lineage
+from woodpecker.streaming.node.read.moving_starts import delete_below
+from woodpecker.testing.virtual import on_virtual_time
+
+
+class Writers:
+    """Write natively, in Kafka's format, and in interleaved transactions of both kinds."""
+
+    def __init__(self, rng, member, producing):
+        self.rng, self.leader, self.producing = rng, member.leader, producing
+        self._native, self._kafka, self._number = {}, set(), 0
+
+    async def step(self):
+        rng, vcid = self.rng, self.rng.choice([VCID, VCID, OTHER])
+        values = [b"%d" % rng.getrandbits(200) for _ in range(rng.randint(1, 3))]
+        action = rng.choice(["plain", "batch", "batch", "begin", "more", "end", "kafka"])
+        if action == "plain":
+            await self.producing.put(*values, vcid=vcid)
+        elif action == "batch":
+            await write_batch(self.leader, vcid, dict(enumerate(values)))
+        elif action == "kafka" and vcid in self._kafka and rng.random() < 0.6:
+            await self._end_kafka(vcid)
+        elif action == "kafka":
+            await Transactions(self.leader, vcid).write(1, *values)
+            self._kafka.add(vcid)
+        elif action == "begin" or not self._native:
+            self._number += 1
+            self._native[self._number] = vcid
+            await self.producing.put(*values, vcid=vcid, txn_number=self._number, begin=True)
+        elif action == "more":
+            number = rng.choice(list(self._native))
+            await self.producing.put(*values, vcid=self._native[number], txn_number=number)
+        else:
+            await self._end_native(rng.choice(list(self._native)))
+
+    async def finish(self):
+        for number in list(self._native):
+            await self._end_native(number)
+        for vcid in list(self._kafka):
+            await self._end_kafka(vcid)
+
+    async def _end_native(self, number):
+        end = {self.rng.choice(["commit", "commit", "abort"]): True}
+        await self.producing.put(vcid=self._native.pop(number), txn_number=number, **end)
+
+    async def _end_kafka(self, vcid):
+        self._kafka.remove(vcid)
+        transactions = Transactions(self.leader, vcid)
+        await self.rng.choice([transactions.commit, transactions.abort])(1)
+
+
+async def write_batch(leader, vcid, values):
+    """Write a Kafka batch, given its values by their offset deltas."""
+    data = pack([Record(at, 1_000, b"k", value) for at, value in values.items()], base_offset=0)
+    body = Records(count=max(values) + 1, size_bytes=len(data), newest_ms=1_000)
+    await leader.written(leader.sequencer.write_entry(body, vcid=vcid, payload=data))
+
+
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
+@pytest.mark.parametrize(
+    "small",
+    [
+        {},
+        {"archive_object_bytes": 2000},
+        {"archive_object_bytes": 2000, "tail_bytes": 1},
+        {"archive_object_bytes": 5000, "assembly_bytes": 1000},
+    ],
+)
+@on_virtual_time
+async def test_consumers_get_from_the_archive_what_the_log_would_have_given_them(
+    seed, small, monkeypatch
+):
+    async def consumed():
+        rng = random.Random(seed)
+        async with shared_log(archive_min_age_ms=0, **small) as (cluster, member, one):
+            writers = Writers(rng, member, one)
+            for _ in range(70):
+                await writers.step()
+                await asyncio.sleep(rng.random() < 0.1)
+            await writers.finish()
+            await asyncio.sleep(5)
+            found = [await natively(cluster, member, vcid=vcid) for vcid in (VCID, OTHER)]
+            if member.leader.sequencer.fold.archives:
+                await copied(member)
+                for vcid, some in zip((VCID, OTHER), found, strict=True):
+                    assert (await verified(cluster, member, vcid)).messages == len(some)
+            return [[(at, got.payload) for got, _, at in some] for some in found]
+
+    monkeypatch.setattr(rounds, "CHANNELS_A_STEP", 1)
+    from_archive = await consumed()
+    monkeypatch.setattr(archiver, "is_archived", lambda _: False)
+    assert from_archive == await consumed()
+
+
+@on_virtual_time
+async def test_a_kafka_batch_with_gaps_keeps_its_offsets_and_counts_only_its_records():
+    async with shared_log() as (_, member, _):
+        for values in ({0: b"a", 4: b"b"}, {2: b"c"}, {0: b"d", 1: b"e"}):
+            await write_batch(member.leader, VCID, values)
+        await copied(member)
+        found = [(one.offset, one.span, one.messages) for one in await entries_of(member)]
+        assert found == [(0, 5, 2), (5, 3, 1), (8, 2, 2)]
+        assert member.leader.sequencer.fold.archives[VCID].end_offset == 10
+
+
+@on_virtual_time
+async def test_a_round_ends_before_a_channel_has_more_slices_than_a_record_may_add(monkeypatch):
+    monkeypatch.setattr(rounds, "MOST_SLICES", 4)
+    records = watch_records(monkeypatch)
+    async with shared_log(archive_built_bytes=1) as (_, member, producing):
+        for number in range(10):
+            await producing.put(b"%d" % number)
+        await copied(member)
+        assert [len(one.slices) for record in records for one in record.extensions] == [4, 4, 2]
+        assert await archived(member) == [(at, b"%d" % at) for at in range(10)]
+
+
+@on_virtual_time
+async def test_slices_are_compressed_from_the_moment_that_their_log_is():
+    async with shared_log() as (cluster, member, producing):
+        for compression in ("none", "zstd"):
+            await cluster.log.alter(compression=compression)
+            await producing.put(bytes(5_000))
+            await copied(member)
+        assert [one.size_bytes < 1000 for one in slices_of(member)] == [False, True]
+        assert await archived(member) == [(0, bytes(5_000)), (1, bytes(5_000))]
+
+
+@on_virtual_time
+async def test_a_round_waits_until_its_messages_are_acknowledged():
+    async with shared_log(archive_min_age_ms=0) as (_, member, producing):
+        await producing.put(b"a")
+        member.site.on_objects.delay_ms = 4_000
+        await producing.send(b"b")
+        await asyncio.sleep(3)
+        assert not member.leader.archive.pending
+        member.site.on_objects.delay_ms = 0
+        await producing.ack()
+        await copied(member)
+        assert await archived(member) == [(0, b"a"), (1, b"b")]
+
+
+@pytest.mark.parametrize("has_slices", [False, True])
+@on_virtual_time
+async def test_a_channel_whose_last_messages_were_trimmed_from_the_log_starts_after_them(
+    has_slices, caplog
+):
+    async with shared_log(archive_min_age_ms=5000) as (_, member, producing):
+        await producing.put(b"a")
+        if has_slices:
+            await copied(member)
+        await producing.put(b"lost")
+        before = member.leader.sequencer.acked
+        await producing.put(b"other", vcid=OTHER)
+        await member.leader.log.trim(before)
+        await copied(member)
+        assert (start_of(member), await archived(member)) == ((before, 2), [])
+        assert ("offsets 1 to 1 " in caplog.text) == has_slices
+        assert await archived(member, OTHER) == [(0, b"other")]
+
+
+@on_virtual_time
+async def test_a_trim_of_the_log_that_takes_no_message_leaves_the_slices_alone():
+    async with shared_log() as (_, member, producing):
+        await producing.put(b"a")
+        await producing.put(b"never", txn_number=0, begin=True)
+        await copied(member)
+        await producing.put(b"b")
+        before = member.leader.sequencer.acked - 1
+        await producing.put(txn_number=0, abort=True)
+        await member.leader.log.trim(before)
+        await copied(member)
+        assert (start_of(member), await archived(member)) == ((0, 0), [(0, b"a"), (1, b"b")])
+
+
+@pytest.mark.parametrize("tail_bytes", [1, 1 << 20])
+@on_virtual_time
+async def test_no_part_of_a_transaction_is_archived_if_its_beginning_was_trimmed(tail_bytes):
+    async with shared_log(tail_bytes=tail_bytes) as (_, member, producing):
+        await producing.put(b"lost", txn_number=0, begin=True)
+        before = member.leader.sequencer.acked
+        await producing.put(b"whole", txn_number=1, begin=True)
+        await producing.put(b"rest", txn_number=0, commit=True)
+        await producing.put(b"too", txn_number=1, commit=True)
+        await member.leader.log.trim(before)
+        await copied(member)
+        found = await archived(member)
+        assert found[-2:] == [(2, b"whole"), (3, b"too")]
+        assert found[:-2] in ([], [(0, b"lost"), (1, b"rest")])
+
+
+@on_virtual_time
+async def test_a_transaction_that_expires_between_two_others_disturbs_neither():
+    async with shared_log(archive_object_bytes=1) as (cluster, member, producing):
+        silent = await produce(cluster, member, "b")
+        await producing.put(b"a", txn_number=0, begin=True)
+        await silent.put(b"never", txn_number=0, begin=True)
+        await producing.put(b"b", txn_number=1, begin=True)
+        for _ in range(4):
+            await asyncio.sleep(4)
+            for number, value in enumerate([b"a", b"b"]):
+                await producing.put(value, txn_number=number)
+        await producing.put(txn_number=0, commit=True)
+        await producing.put(txn_number=1, commit=True)
+        await copied(member)
+        assert await archived(member) == list(enumerate([b"a"] * 5 + [b"b"] * 5))
+
+
+@on_virtual_time
+async def test_the_rounds_before_a_damaged_block_of_the_log_are_recorded(monkeypatch):
+    async def up_to_the_damage(*arguments):
+        async with aclosing(steps(*arguments)) as found:
+            async for step in found:
+                for one in step:
+                    if getattr(one, "meta", one).seq == damaged.seq:
+                        raise Corrupt("the block is damaged")
+                    yield [one]
+
+    steps = LogScan.steps
+    async with shared_log(archive_object_bytes=1, archive_min_age_ms=5000) as (_, member, one):
+        member.site.on_objects.delay_ms = 10
+        *_, damaged = [await one.put(value) for value in (b"a", b"b", b"c", b"d")]
+        monkeypatch.setattr(LogScan, "steps", up_to_the_damage)
+        await asyncio.sleep(10)
+        assert await archived(member) == [(0, b"a"), (1, b"b")]
+        monkeypatch.undo()
+        await copied(member)
+        assert await archived(member) == list(enumerate([b"a", b"b", b"c", b"d"]))
+
+
+@pytest.mark.parametrize("tail_bytes", [1, 3000, 1 << 20])
+@on_virtual_time
+async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_bytes):
+    monkeypatch.setattr(scan, "BATCHES_A_STEP", 2)
+    async with one_node(tail_bytes=tail_bytes) as (cluster, member):
+        leader, producing, seqs = member.leader, await produce(cluster, member, "a"), []
+        for _ in range(3):
+            # These share a block of the log.
+            for count in (1, 2, 1):
+                await producing.send(*[b"native"] * count)
+            seqs += [(await producing.ack()).seq for _ in range(3)]
+            seqs.append(leader.sequencer.acked)
+            await write_batch(leader, VCID, {0: b"kafka"})
+        bounds = [*seqs, leader.sequencer.acked]
+        for first, begin in enumerate(bounds):
+            for last, end in enumerate(bounds[first:], first):
+                steps = batches_of(leader, pace_of(member), begin, end)
+                assert [one.meta.seq async for step in steps for one in step] == seqs[first:last]
+
+
+@pytest.mark.parametrize("change", ["delete", "trim"])
+@on_virtual_time
+async def test_a_channel_that_changes_while_a_round_begins_disturbs_no_other(monkeypatch, change):
+    async def change_first(lineage):
+        if "archive rounds" in asyncio.current_task().get_name():
+            monkeypatch.undo()
+            await (
+                control(member, Delete()) if change == "delete" else delete_below(leader, VCID, 1)
+            )
+        return await earliest(lineage)
+
+    earliest = Lineage.earliest
+    async with shared_log() as (_, member, producing):
+        leader = member.leader
+        monkeypatch.setattr(Lineage, "earliest", change_first)
+        for vcid in (VCID, VCID, OTHER):
+            await producing.put(b"a", vcid=vcid)
+        await copied(member)
+        assert await archived(member) == ([] if change == "delete" else [(1, b"a")])
+        assert await archived(member, OTHER) == [(0, b"a")]
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+@pytest.mark.parametrize("obstacle", ["invalid age", "longer age"])
+@on_virtual_time
+async def test_nothing_expires_by_an_age_that_turns_out_not_to_apply(
+    monkeypatch, obstacle, is_copied
+):
+    async def is_invalid(*_):
+        return False
+
+    async def check_and_lengthen(*arguments):
+        expiry = await checked(*arguments)
+        await control(member, Keep(retention_age_s=3600))
+        return expiry
+
+    checked = Starts.checked
+    if obstacle == "invalid age":
+        monkeypatch.setattr(Ages, "is_valid", is_invalid)
+    else:
+        monkeypatch.setattr(Starts, "checked", check_and_lengthen)
+    async with shared_log(archive_min_age_ms=3000) as (_, member, producing):
+        await producing.put(b"a")
+        if is_copied:
+            await copied(member)
+        await control(member, Keep(retention_age_s=1))
+        await asyncio.sleep(10)
+        assert (start_of(member), await archived(member)) == ((0, 0), [(0, b"a")])
+
+
+@on_virtual_time
+async def test_slices_expire_in_every_channel_with_a_limit_and_in_no_other(monkeypatch):
+    monkeypatch.setattr(starts, "CHANNELS_A_TURN", 2)
+    async with shared_log() as (cluster, member, producing):
+        ages = {100: None, 101: 5, 102: 3600, 103: 5, 104: 5}
+        for vcid, age_s in ages.items():
+            await cluster.create(member, vcid, retention_age_s=age_s)
+            await producing.put(b"a", vcid=vcid)
+        await copied(member)
+        await asyncio.sleep(6)
+        assert [start_of(member, vcid)[1] for vcid in ages] == [0, 1, 0, 1, 1]
+
+
+@pytest.mark.parametrize("kind", ["native", "transaction", "kafka"])
+@on_virtual_time
+async def test_a_round_that_skips_messages_records_where_the_last_of_them_ended(kind):
+    async with a_topic(archive_min_age_ms=5000) as topic:
+        for _ in range(2):
+            await getattr(topic, kind)((b"a", b"0"), (b"b", b"1"))
+        *_, (last, _) = (await topic.natively())[-1]
+        await control(topic.member, Keep(retention_age_s=1))
+        await control(topic.member, SetPolicy(policy=Policy(retention_bytes=1 << 30)))
+        await until(lambda: topic.archive.end_offset == 4)
+        start = topic.member.leader.starts.sequenced(VCID)
+        end = start.removed_end
+        assert (start.offset, end.seq, end.index) == (4, last.seq, last.index + 1)
+        assert topic.archive.slices == ()
