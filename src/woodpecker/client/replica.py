@@ -198,9 +198,8 @@ class Replica(BaseReplica):
 
     async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
         async with self._state_lock:
-            self._is_torn = True
-            await change()
-            self._next_seq, self._is_torn = next_seq, False
+            await self._change_state(change)
+            self._next_seq = next_seq
         self._wake()
 
     async def _fetch_patiently(self, file: SnapshotFile, patience_ms: int | None) -> int | None:

@@ -166,7 +166,7 @@ class BaseReplica(ABC):
             await self._keep_up()
             self._is_at_end = True
         except Exception as error:  # noqa: BLE001  raised by the next call
-            if not (isinstance(error, Closed) and self._is_client_closed):
+            if self._is_failure(error):
                 self._error = error
                 # While it opens, the caller gets the error at once.
                 if self._has_opened and not isinstance(error, WoodpeckerError):
@@ -176,6 +176,21 @@ class BaseReplica(ABC):
         finally:
             self._is_closed |= not self._is_at_end
             self._wake()
+
+    def _is_failure(self, error: Exception) -> bool:
+        return not (isinstance(error, Closed) and self._is_client_closed)
+
+    async def _change_state(self, change: Callable[[], Awaitable[None]]) -> None:
+        """Apply or load. The caller holds the state's lock."""
+        self._is_torn = True
+        try:
+            await change()
+        except Exception as error:
+            # The error reaches ``_run`` only after the reads have ended, and ``close`` may cancel that.
+            if self._is_failure(error):
+                self._error = error
+            raise
+        self._is_torn = False
 
     async def _call_load(self, file: SnapshotFile) -> None:
         assert self._functions.load is not None

@@ -316,6 +316,25 @@ async def test_a_failing_apply_ends_the_replica_and_its_state_is_never_saved(err
 
 
 @on_virtual_time
+async def test_a_close_directly_after_apply_has_failed_raises_that_error():
+    async def apply(entry):
+        await is_written.wait()
+        if entry.seq == 5:
+            is_done.set()
+            raise KeyError("x")
+
+    log = (await BucketWorld().create()).log()
+    is_written, is_done = asyncio.Event(), asyncio.Event()
+    replica = await log.replica(apply)
+    # With a backlog, the replica has reads to cancel before it ends.
+    await write(log, 20)
+    is_written.set()
+    await is_done.wait()
+    with pytest.raises(KeyError):
+        await replica.close()
+
+
+@on_virtual_time
 async def test_a_snapshot_that_waits_for_a_failing_apply_saves_nothing():
     log = (await BucketWorld().create()).log()
     state = Numbers()

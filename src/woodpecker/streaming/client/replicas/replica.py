@@ -329,9 +329,7 @@ class ChannelReplica(BaseReplica):
                 last = step.messages[-1].position.after()
                 ends = step.moves if len(step.moves) > 1 else dict.fromkeys(step.moves, last)
                 async with self._state_lock:
-                    self._is_torn = True
-                    await self._apply(step.messages)
-                    self._is_torn = False
+                    await self._change_state(partial(self._apply, step.messages))
                 self._count += count
                 self._changed_at.update(ends)
                 if every is not None and self._count - self._saved_count >= every:
@@ -367,9 +365,7 @@ class ChannelReplica(BaseReplica):
             head, points = await self._find_patiently(file, gap, patience_ms)
             async with self._state_lock:
                 if head is not None:
-                    self._is_torn = True
-                    await self._call_load(file)
-                    self._is_torn = False
+                    await self._change_state(partial(self._call_load, file))
                 self._begin_at(head, points)
         finally:
             file.discard()
