@@ -9,10 +9,18 @@ from contextlib import aclosing
 import pytest
 from tests.seeds import seeds
 from tests.unit.kafka.isolation_kit import Transactions
-from tests.unit.streaming.node.archive_kit import pace_of, verified, watch_records
+from tests.unit.streaming.node.archive_kit import (
+    DISK_OBJECTS,
+    TIGHT_BYTES,
+    pace_of,
+    put_on_disk,
+    verified,
+    watch_records,
+)
 from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 from tests.unit.streaming.node.test_archive_compaction import a_topic
 from tests.unit.streaming.node.test_archive_joining import slices_of
+from tests.unit.streaming.node.test_archive_overlap import held_log
 from tests.unit.streaming.node.test_archive_reading import control, natively
 from tests.unit.streaming.node.test_archive_rounds import (
     OTHER,
@@ -24,10 +32,11 @@ from tests.unit.streaming.node.test_archive_rounds import (
 )
 
 from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.errors import Corrupt
+from woodpecker.errors import Corrupt, OutOfRange
+from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Records
-from woodpecker.streaming.node.archive import archiver, rounds, scan, starts
+from woodpecker.streaming.node.archive import archiver, copying, rounds, scan, starts
 from woodpecker.streaming.node.archive.scan import LogScan, batches_of
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.read.ages import Ages
@@ -192,18 +201,19 @@ async def test_a_channel_whose_last_messages_were_trimmed_from_the_log_starts_af
         assert await archived(member, OTHER) == [(0, b"other")]
 
 
+@pytest.mark.parametrize("older", [[], [b"a"]])
 @on_virtual_time
-async def test_a_trim_of_the_log_that_takes_no_message_leaves_the_slices_alone():
+async def test_a_trim_of_the_log_that_takes_no_message_leaves_the_channel_whole(older):
     async with shared_log() as (_, member, producing):
-        await producing.put(b"a")
+        for value in older:
+            await producing.put(value)
         await producing.put(b"never", txn_number=0, begin=True)
         await copied(member)
-        await producing.put(b"b")
-        before = member.leader.sequencer.acked - 1
+        before = (await producing.put(b"b")).seq
         await producing.put(txn_number=0, abort=True)
         await member.leader.log.trim(before)
         await copied(member)
-        assert (start_of(member), await archived(member)) == ((0, 0), [(0, b"a"), (1, b"b")])
+        assert (start_of(member)[1], await archived(member)) == (0, list(enumerate([*older, b"b"])))
 
 
 @pytest.mark.parametrize("tail_bytes", [1, 1 << 20])
@@ -358,3 +368,110 @@ async def test_a_round_that_skips_messages_records_where_the_last_of_them_ended(
         end = start.removed_end
         assert (start.offset, end.seq, end.index) == (4, last.seq, last.index + 1)
         assert topic.archive.slices == ()
+
+
+@pytest.mark.parametrize("kind", ["native", "transaction", "kafka"])
+@on_virtual_time
+async def test_a_channel_has_the_same_size_before_and_after_it_is_archived(kind):
+    async with a_topic() as topic:
+        for _ in range(3):
+            await getattr(topic, kind)((b"a long key", b"0"), (b"a tombstone", None))
+        leader = topic.member.leader
+        size_bytes = occupied_bytes(leader.sequencer.fold, VCID, earliest=0)
+        await topic.cluster.create(topic.member, OTHER)
+        await copied(topic.member)
+        assert topic.archive.content_bytes == leader.archive.figures.copied_bytes == size_bytes
+
+
+def watch_scans(monkeypatch):
+    scans, steps = [], LogScan.steps
+    monkeypatch.setattr(LogScan, "steps", lambda *args: scans.append(args) or steps(*args))
+    return scans
+
+
+@pytest.mark.parametrize("end", ["commit", "abort"])
+@pytest.mark.parametrize(("batches", "is_read_again"), [(2, False), (3, True)])
+@on_virtual_time
+async def test_a_round_holds_only_so_much_of_the_open_transactions(
+    monkeypatch, end, batches, is_read_again
+):
+    scans = watch_scans(monkeypatch)
+    async with shared_log(assembly_bytes=25_000) as (_, member, producing):
+        for number, last in enumerate([end, "commit"]):
+            for at in range(batches if number else 2):
+                await producing.put(b"%10000d" % at, txn_number=number, begin=not at)
+            await producing.put(txn_number=number, **{last: True})
+        await copied(member)
+        values = [int(data) for _, data in await archived(member)]
+        assert values == [0, 1] * (end == "commit") + [*range(batches)]
+        assert len(scans) == 1 + is_read_again
+
+
+@on_virtual_time
+async def test_reading_one_transaction_again_repeats_nothing_of_those_that_are_held():
+    async with shared_log(assembly_bytes=5000) as (_, member, producing):
+        await producing.put(b"a1", txn_number=0, begin=True)
+        await producing.put(bytes(6000), txn_number=1, begin=True)
+        await producing.put(b"a2", txn_number=0)
+        await producing.put(b"b1", txn_number=2, begin=True)
+        await producing.put(b"b2", txn_number=2)
+        for number in (1, 0, 2):
+            await producing.put(txn_number=number, commit=True)
+        await copied(member)
+        assert await archived(member) == list(enumerate([bytes(6000), b"a1", b"a2", b"b1", b"b2"]))
+
+
+@on_virtual_time
+async def test_a_trim_that_overtakes_the_second_reading_cuts_no_transaction(monkeypatch):
+    async def overtaken(*arguments):
+        monkeypatch.undo()
+        async with aclosing(batches_of(*arguments)) as steps:
+            yield (await anext(steps))[:2]
+        raise OutOfRange("the log was trimmed", earliest=0)
+
+    async with shared_log() as (_, member, producing):
+        for number, value in ((0, b"lost"), (1, b"a"), (1, b"b")):
+            await producing.put(value, txn_number=number, begin=value != b"b")
+        await producing.put(b"plain")
+        await copied(member)
+        monkeypatch.setattr(copying, "batches_of", overtaken)
+        for number in (0, 1):
+            await producing.put(b"end", txn_number=number, commit=True)
+        await copied(member)
+        assert await archived(member) == [(0, b"plain"), (3, b"a"), (4, b"b"), (5, b"end")]
+
+
+@pytest.mark.parametrize("tail_bytes", [1, 1 << 20])
+@on_virtual_time
+async def test_kafka_batches_that_follow_a_marker_or_fill_a_block_are_all_copied(tail_bytes):
+    async with shared_log(tail_bytes=tail_bytes) as (_, member, _):
+        leader, others = member.leader, Transactions(member.leader, OTHER)
+        await others.write(1, b"committed")
+        writes = [write_batch(leader, VCID, {0: b"%100d" % at}) for at in range(12)]
+        await asyncio.gather(*writes[:6], others.commit(1), *writes[6:])
+        await copied(member)
+        assert [entry.offset for entry in await entries_of(member)] == [*range(12)]
+
+
+@on_virtual_time
+async def test_a_channel_whose_part_is_given_up_holds_up_no_other(monkeypatch):
+    async with held_log(monkeypatch, archive_min_age_ms=2000) as (_, member, producing, uploads):
+        await control(member, Keep(retention_age_s=1))
+        for vcid in (VCID, OTHER):
+            await producing.put(b"a", vcid=vcid)
+        await until(lambda: uploads.objects)
+        await control(member, Keep(retention_age_s=3600))
+        uploads.release(0)
+        await copied(member)
+        assert await archived(member) == await archived(member, OTHER) == [(0, b"a")]
+        assert len(uploads.objects) == 2
+
+
+@on_virtual_time
+async def test_the_rounds_on_a_short_disk_are_small():
+    async with shared_log(**DISK_OBJECTS) as (_, member, producing):
+        await put_on_disk(member, TIGHT_BYTES)
+        await asyncio.gather(*[producing.send(b"%1000d" % at) for at in range(20)])
+        await until(lambda: member.leader.sequencer.fold.archives.of(VCID).end_offset == 20)
+        sizes = [one.size_bytes for one in member.leader.sequencer.fold.archive_objects.values()]
+        assert max(sizes) < member.leader.disk.room.round_bytes + 2000

@@ -34,7 +34,7 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copie
 
 from woodpecker.client.objects import LogObjects
 from woodpecker.core.staleness import StaleMetadata, closed_error
-from woodpecker.errors import Unavailable
+from woodpecker.errors import NotWritten, Unavailable
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
@@ -67,11 +67,29 @@ async def test_a_streamed_join_copies_every_block_however_its_reads_divide_them(
     monkeypatch.setattr(joining, "READ_BYTES", read_bytes)
     settings = {"archive_block_bytes": 1, "archive_built_bytes": 3000}
     async with shared_log(**settings) as (cluster, member, producing):
-        await fill(member, producing)
+        values = [bytes([at]) * (50 + at * 370 % 1000) for at in range(24)]
+        for value in values:
+            await producing.put(value)
+        await copied(member)
         first, *others = slices_of(member)
         await join_of(member, others).run()
-        assert [one.messages for one in slices_of(member)] == [first.messages, 48 - first.messages]
-        await check(cluster, member)
+        assert [one.messages for one in slices_of(member)] == [first.messages, 24 - first.messages]
+        assert await archived(member) == list(enumerate(values))
+        assert (await verified(cluster, member)).messages == 24
+
+
+@on_virtual_time
+async def test_a_nearly_full_disk_has_room_to_move_a_slice_but_not_to_join_any():
+    async with shared_log(**TWO_BLOCKS) as (cluster, member, producing):
+        await fill(member, producing, 6)
+        disk, before = await put_on_disk(member, 1 << 40), slices_of(member)
+        disk.others_bytes = disk.total_bytes - (await disk.measure("")).headroom_bytes
+        for count in (2, 3):
+            with pytest.raises(NotWritten):
+                await join_of(member, before[:count]).run()
+        await join_of(member, before[:1]).run()
+        assert [one in before for one in slices_of(member)] == [False, True, True]
+        assert (await verified(cluster, member)).messages == 18
 
 
 @pytest.mark.parametrize("offset", [0, 3, 9, 15])

@@ -138,18 +138,17 @@ async def test_a_purge_copies_no_damage_and_is_not_stopped_by_damage_that_it_rem
 
 
 @pytest.mark.parametrize("send", [Topic.native, Topic.transaction])
-@pytest.mark.parametrize("start", [3, 6, 7])
+@pytest.mark.parametrize("start", [3, 5, 6, 7, 9, 13])
 @on_virtual_time
 async def test_only_a_slice_whose_trimmed_messages_have_all_expired_is_spared(send, start):
     async with one_slice() as topic:
-        await send(topic, *pairs(0, 1, 2))
-        await asyncio.sleep(100)
-        for first in (3, 6):
+        for first in range(0, 15, 3):
+            await asyncio.sleep(100 * (first == 6))
             await send(topic, *pairs(first, first + 1, first + 2))
         await archive(topic)
         topic.member.leader.sequencer.write_entry(Keep(retention_age_s=50), vcid=VCID)
         await purge(topic.member, start)
-        assert await stored_in_first(topic.member) == [*range(0 if start == 3 else start, 9)]
+        assert await stored_in_first(topic.member) == [*range(0 if start <= 6 else start, 15)]
 
 
 @pytest.mark.parametrize("is_inherited", [False, True])
@@ -265,3 +264,34 @@ async def test_only_damage_lets_the_search_for_exact_starts_pass_over_a_channel(
         reads = archive_reads(member)
         await asyncio.sleep(3)
         assert archive_reads(member) == reads
+
+
+@on_virtual_time
+async def test_expired_messages_are_read_once_and_purged_only_when_their_age_is_lifted():
+    async with one_slice(**SOON) as topic:
+        await topic.native(*pairs(0))
+        await asyncio.sleep(100)
+        await topic.native(*pairs(1))
+        await archive(topic)
+        sequencer = topic.member.leader.sequencer
+        sequencer.write_entry(Keep(retention_age_s=90), vcid=VCID)
+        await delete_below(topic.member.leader, VCID, 1)
+        await asyncio.sleep(5)
+        reads = archive_reads(topic.member)
+        await asyncio.sleep(10)
+        assert archive_reads(topic.member) == reads
+        assert await stored_in_first(topic.member) == [0, 1]
+        sequencer.write_entry(Keep(retention_age_s=None), vcid=VCID)
+        await asyncio.sleep(5)
+        assert await stored_in_first(topic.member) == [1]
+
+
+@on_virtual_time
+async def test_a_new_leader_purges_before_it_has_copied_anything():
+    async with one_slice(**SOON) as topic:
+        await topic.native(*pairs(0, 1))
+        await archive(topic)
+        await topic.change_leader()
+        await delete_below(topic.member.leader, VCID, 1)
+        await asyncio.sleep(5)
+        assert await stored_in_first(topic.member) == [1]

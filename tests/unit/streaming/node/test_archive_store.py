@@ -255,3 +255,21 @@ async def test_a_slice_that_is_no_longer_listed_does_not_count_as_damaged(caplog
     fold.archives.drop_below(0, 0, second.end_offset)
     damaged.add(0, second.place, "an error")
     assert (damaged.has(second), damaged.count(), len(caplog.records)) == (False, 0, 1)
+
+
+@on_virtual_time
+async def test_room_is_spare_only_if_it_leaves_the_headroom_alone():
+    async with shared_log() as (_, member, _):
+        disk = await put_on_disk(member, 1 << 40)
+        assert await member.leader.archive.has_spare_room(1000)
+        disk.others_bytes = disk.total_bytes - (await disk.measure("")).headroom_bytes
+        assert not await member.leader.archive.has_spare_room(1000)
+
+
+@pytest.mark.parametrize("level", [features.EXACT_STARTS - 1, features.EXACT_STARTS])
+@on_virtual_time
+async def test_a_slice_says_where_its_last_message_ends_from_the_level_that_allows_it(level):
+    async with shared_log(level=level) as (_, member, producing):
+        await producing.put(b"a", b"b", txn_number=0, begin=True, commit=True)
+        await copied(member)
+        assert slices_of(member)[0].end_index == (2 if level == features.EXACT_STARTS else 0)

@@ -16,7 +16,7 @@ from tests.unit.streaming.node.archive_kit import (
     watch_records,
 )
 from tests.unit.streaming.node.kit import VCID, until
-from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic
+from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic, subscribe
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied
 from tests.unit.streaming.node.test_compaction_passes import build_slices_of, naively
 
@@ -154,6 +154,8 @@ async def test_only_the_tombstones_after_an_unreadable_batch_stay_for_good(layou
             await topic.kafka((b"d", None))
             await asyncio.sleep(4)
             assert [offset for offset, *_ in await topic.natively()] == [1, 2, 3, end - 1]
+        marked = [one for one in topic.archive.slices if one.has_unreadable]
+        assert [one.end_offset for one in marked] == ([2, 4] if layout else [marked[0].end_offset])
 
 
 @pytest.mark.parametrize("meanwhile", ["trim", "policy"])
@@ -223,3 +225,26 @@ async def test_a_tight_disk_compacts_sooner_than_the_policy_asks_but_never_later
         await topic.settled()
         await topic.native((b"a", bytes(dirty_bytes)))
         assert len(await topic.settled()) == 2 - is_compacted
+
+
+@EVERY_KIND
+@on_virtual_time
+async def test_a_message_without_a_key_replaces_no_other(send):
+    sent = [(b"a", b"0"), (b"b", b"1"), (None, b"2"), (None, b"3")]
+    async with a_topic() as topic:
+        for pair in sent:
+            await send(topic, pair)
+        await topic.set_policy()
+        assert await topic.settled() == naively(sent)
+        assert topic.archive.clean_offset == len(sent)
+
+
+@pytest.mark.parametrize("level", [4, None])
+@on_virtual_time
+async def test_a_new_leader_keeps_the_tombstones_that_a_sink_still_needs(level):
+    async with a_topic(level=level) as topic:
+        await subscribe(topic, "iceberg:shop.users:1")
+        await topic.native((b"a", b"0"), (b"a", None))
+        await topic.change_leader()
+        await topic.set_policy(delete_retention_ms=0)
+        assert await topic.settled(10) == [(1, b"a", None)]
