@@ -88,3 +88,10 @@ def test_a_write_claims_a_spare_only_if_that_has_replaced_an_added_channel():
     assert spares.verify(row, left, WHO, [new]) == ((), left[1:])
     refusal, unclaimed = spares.verify(row, left, WHO, [other])
     assert (isinstance(refusal, Refusal), unclaimed) == (True, left)
+
+
+def test_only_a_commit_that_is_being_completed_leaves_spares():
+    rows = [replace(ENDED, phase=phase, participants=partitions(1)) for phase in Phase]
+    rows += [replace(row, is_commit=False) for row in rows]
+    leaving = [row for row in (None, *rows) if spares.left_by(row, ())]
+    assert [(row.phase, row.is_commit) for row in leaving] == [(Phase.ENDING, True)]

@@ -177,6 +177,12 @@ def test_nobody_can_use_the_epoch_that_a_timeout_has_raised(history):
     assert {one.add(), one.send(), one.commit(), one.abort()} == {"fenced"}
 
 
+def test_a_new_producer_cannot_take_the_end_of_the_old_transaction_for_its_own():
+    one = Id("add take_over")
+    one.who = Holder("t", *one.issued)
+    assert (one.commit(), one.abort()) == ("state", "state")
+
+
 def test_only_the_producer_that_timed_out_is_told_of_its_timeout():
     for history, is_told in (("add time_out", True), ("add kill", False)):
         refusal = rules.verify_write(Id(history).row, HOLDER, [A])

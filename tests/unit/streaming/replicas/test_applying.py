@@ -70,6 +70,20 @@ async def test_own_writes_are_read_in_any_partition():
 
 
 @on_virtual_time
+async def test_messages_know_their_partition_and_a_large_transaction_comes_as_one_list():
+    async with database(3) as db:
+        await write_round(db, "a")
+        await db.client.broadcast(["rows:1", "rows:2"], b"X1", barrier=True)
+        async with db.rows.partition(2).producer() as producer, producer.transaction() as large:
+            for _ in range(6):
+                await large.send(b"t2" + bytes(900_000))
+        async with db.rows.replica((lists := []).append):
+            found = [(one.payload[:2], one.partition) for messages in lists for one in messages]
+        assert sorted(found) == [(b"X1", 1), (b"a0", 0), (b"a1", 1), (b"a2", 2), *[(b"t2", 2)] * 6]
+        assert len(lists[-1]) == 6
+
+
+@on_virtual_time
 async def test_ephemeral_messages_are_no_part_of_the_state():
     async with database(1) as db, db.rows.replica((state := Rows()).apply) as replica:
         async with db.rows.producer() as producer:
@@ -192,7 +206,7 @@ async def test_a_deleted_channel_and_a_closed_client_end_the_replica():
         {"snapshots": None}, {"snapshots": "saved"}, {"load": None}, {"save": None, "load": None},
         {"save": None, "trim": True}, {"save": None, "snapshot_every": 5}, {"snapshot_every": 0},
         {"keep_snapshots": 0}, {"name": "a/b"}, {"trim": "yes"}, {"skip_barriers": 3},
-        {"skip_barriers": "3"},
+        {"skip_barriers": "3"}, {"name": "a b", "snapshots": None, "save": None, "load": None},
     ],
     ids=str,
 )  # fmt: skip
@@ -223,7 +237,7 @@ async def test_only_a_trim_needs_more_than_the_permission_to_read(monkeypatch):
         await admin.broadcast(["db"], b"X", barrier=True)
         async with Rows().of(channel, saved, keep_snapshots=1) as replica:
             await replica.snapshot()
-        with pytest.raises(wp.InvalidRequest, match="manage"):
+        with pytest.raises(wp.InvalidRequest, match=r"(?s)manage.*trim=True"):
             await Rows().of(channel, saved, name="other", trim=True)
         assert len(await channel.subscriptions()) == channel.partitions
         async with (state := Rows()).of(channel, saved):

@@ -184,6 +184,20 @@ async def test_an_answer_about_partitions_counts_only_for_what_was_written_befor
 
 
 @on_virtual_time
+async def test_a_list_waits_for_an_answer_that_counts_for_its_last_message():
+    channel = Channel(1)
+    channel.delay_s, (leader,) = 1, channel.leaders
+    for tick in (1, 2):
+        leader.write(tick, "old", cost_bytes=LIST_BYTES // tick)
+    async with channel.followed():
+        await channel.applied()
+        # It joins the second message, for which the pending answer counts.
+        leader.write(3, "new")
+        assert await channel.applied(1.5) == ["old"]
+        assert await channel.applied(1) == ["old", "old", "new"]
+
+
+@on_virtual_time
 async def test_messages_wait_for_a_coordinator_that_is_away_and_its_refusal_ends_the_reader():
     async with Channel(1).followed() as channel:
         channel.errors = [wp.Unavailable("away")] * 3
@@ -219,6 +233,7 @@ async def test_a_growth_is_followed_at_once_also_while_a_partition_stands_at_a_b
         added.tick = 100
         channel.barrier(1, [0, 1], written=[1])
         assert await channel.applied() == ["a", "added", "X1"]
+        assert len(channel.reader.places) == 3
 
 
 # --- barriers ---
@@ -308,3 +323,14 @@ async def test_of_barriers_that_wait_for_each_other_the_incomplete_ones_are_name
     async with channel.followed(skipped=suspects):
         barriers = [f"X{one}" for one in {*first} - {*suspects}]
         assert sorted(await channel.applied(10)) == barriers + ["plain"] * len(first + second)
+
+
+@on_virtual_time
+async def test_of_crossed_barriers_the_one_that_needs_a_missing_partition_is_named():
+    channel = Channel(2)
+    for at, numbers in enumerate(([1, 2], [2, 1])):
+        for number in numbers:
+            channel.barrier(number, [0, 1, 2][: number + 1], written=[at])
+    async with channel.followed():
+        with pytest.raises(wp.Corrupt, match=r"skip_barriers=\[2\]"):
+            await channel.applied(10)

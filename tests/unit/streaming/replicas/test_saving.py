@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import astuple
+from dataclasses import astuple, replace
 
 import pytest
 from tests.unit.backup.kit import back_up, restored
@@ -198,6 +198,69 @@ async def test_a_replica_that_is_behind_the_newest_snapshot_saves_only_after_it(
 
 
 @on_virtual_time
+async def test_a_snapshot_from_the_middle_of_the_last_list_does_not_stand_in_for_the_state():
+    async with database(1) as db, (state := Pausing()).of(db.rows, db.saved) as replica:
+        state.running.clear()
+        await send(db.rows, "first")
+        await asyncio.sleep(1)
+        await with_snapshots(db, "a", trim=False)
+        await send(db.rows, "last")
+        await asyncio.sleep(1)
+        state.running.set()
+        await replica.catch_up()
+        await replica.snapshot()
+        assert (state.lists, state.saves) == ([["first"], ["a0", "last"]], 1)
+
+
+@pytest.mark.parametrize("step", ["upload", "swap"])
+@on_virtual_time
+async def test_a_saver_that_loses_to_an_older_state_saves_again(step, monkeypatch):
+    original = getattr(SnapshotLog, step)
+
+    async def slowly(*arguments):
+        monkeypatch.setattr(SnapshotLog, step, original)
+        await behind.snapshot()
+        return await original(*arguments)
+
+    async with database() as db, Rows().of(db.rows, db.saved) as ahead:
+        async with Rows().of(db.rows, db.saved) as behind:
+            await write_round(db, "a", behind)
+            for part in behind._reader._parts:
+                part.deliveries.consumer.on_change = lambda: None
+            await write_round(db, "b", ahead)
+            monkeypatch.setattr(SnapshotLog, step, slowly)
+            await ahead.snapshot()
+        assert await stored_numbers(db.saved) == [1, 2]
+        async with (later := Rows()).of(db.rows, db.saved):
+            assert (len(later.seen), later.lists) == (4, [])
+
+
+@on_virtual_time
+async def test_a_start_succeeds_while_the_snapshot_that_it_reads_is_replaced(monkeypatch):
+    head = SnapshotLog.head
+
+    async def slowly(*arguments):
+        monkeypatch.setattr(SnapshotLog, "head", head)
+        await with_snapshots(db, "b", keep_snapshots=1)
+        return await head(*arguments)
+
+    async with database() as db:
+        await with_snapshots(db, "a", keep_snapshots=1)
+        monkeypatch.setattr(SnapshotLog, "head", slowly)
+        assert await recovered(db) == "a0 a1 b0 b1"
+
+
+@on_virtual_time
+async def test_a_snapshot_brings_back_a_hold_that_was_deleted():
+    async with database() as db, Rows().of(db.rows, db.saved, keep_snapshots=1) as replica:
+        await write_round(db, "a", replica)
+        await db.rows.delete_subscription(HOLD)
+        await replica.snapshot()
+        await write_round(db, "b")
+        assert (await db.rows.lag(HOLD)).messages == 2
+
+
+@on_virtual_time
 async def test_a_saver_that_always_loses_gives_up_and_stays_usable(monkeypatch):
     async def losing(*_):
         return None
@@ -256,6 +319,34 @@ async def test_a_snapshot_with_a_partition_that_a_restore_has_lost_is_not_loaded
             assert await recovered(db) == "a0 a1"
     assert "snapshot 2 in log 'saved' does not fit" in caplog.text
     assert grows_again or "it has 3 partitions" in caplog.text
+
+
+@pytest.mark.parametrize("field", ["created_tick", "vcid"])
+@on_virtual_time
+async def test_a_snapshot_of_another_partition_with_the_same_name_is_not_loaded(field, monkeypatch):
+    upload = SnapshotLog.upload
+
+    def foreign(log, owner, number, file, places, count):
+        other = replace(places[1], **{field: getattr(places[1], field) + 50})
+        return upload(log, owner, number, file, (places[0], other), count)
+
+    async with database() as db:
+        monkeypatch.setattr(SnapshotLog, "upload", foreign)
+        await with_snapshots(db, "a")
+        async with (state := Rows()).of(db.rows, db.saved):
+            assert (state.loads, sorted(state.seen)) == (0, ["a0", "a1"])
+
+
+@on_virtual_time
+async def test_a_snapshot_is_not_loaded_if_a_partition_that_was_added_since_is_trimmed():
+    async with database(1) as db:
+        await with_snapshots(db, "a")
+        await db.client.alter_channel("rows", partitions=2)
+        await send(db.rows.partition(1), "lost")
+        await db.rows.partition(1).trim("latest")
+        with pytest.raises(wp.OutOfRange, match="does not fit the channel"):
+            await (state := Rows()).of(db.rows, db.saved)
+        assert state.loads == 0
 
 
 @on_virtual_time

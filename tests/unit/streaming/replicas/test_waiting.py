@@ -83,6 +83,35 @@ async def test_the_position_of_an_added_partition_is_known_to_belong_to_it():
 
 
 @on_virtual_time
+async def test_a_position_in_a_partition_that_is_not_read_yet_is_waited_for():
+    async with database(1) as db, db.rows.replica((state := Pausing()).apply) as replica:
+        state.running.clear()
+        await send(db.rows, "a")
+        await asyncio.sleep(1)
+        await db.client.alter_channel("rows", partitions=2)
+        asyncio.get_running_loop().call_later(5, state.running.set)
+        await replica.wait_for(await send(db.rows.partition(1), "b"))
+        assert state.seen == ["a", "b"]
+
+
+@on_virtual_time
+async def test_a_doubtful_position_counts_once_the_leader_has_accepted_the_state(consumers):
+    async def apply(messages):
+        if messages[0].payload == b"b":
+            with pytest.raises(wp.InvalidRequest, match="own function"):
+                await replica.wait_for(doubtful)
+
+    async with database(1) as db, db.rows.replica(apply) as replica:
+        await replica.wait_for(own := await send(db.rows, "a"))
+        # Without a term, a later tick may mean that a restore has used this seq again.
+        doubtful = replace(own, term=0, tick=own.tick + 10**9).of(own.origin)
+        consumers.clear()
+        await replica.wait_for(doubtful)
+        assert len(consumers) == 1
+        await replica.wait_for(await send(db.rows, "b"))
+
+
+@on_virtual_time
 async def test_wait_for_takes_a_time_limit_and_returns_only_after_its_message_is_applied():
     async with database() as db, db.rows.replica((state := Pausing()).apply) as replica:
         async with db.rows.partition(1).producer() as producer:
@@ -206,6 +235,7 @@ async def test_no_earlier_catch_up_counts_while_a_snapshot_is_loaded_again(consu
         first = [*consumers]
         await overtake(db, state)
         await is_loading.wait()
+        assert [one.partition for one in replica.positions] == [0, 1]
         await replica.catch_up(max_age_s=1_000)
         assert len(state.seen) == 12
         assert "loads a snapshot again" in caplog.text
