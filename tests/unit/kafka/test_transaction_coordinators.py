@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.unit.kafka.isolation_kit import is_waiting
 from tests.unit.kafka.test_transaction_admin import abort_in_a, admin_of, producers_of
 from tests.unit.kafka.test_transaction_faults import NOTHING, replace_unnoticed
-from tests.unit.kafka.test_transaction_writes import commit, with_spares, write
-from tests.unit.kafka.txn_kit import ID, Producer, a_cluster, a_producer, name_at, state_of
+from tests.unit.kafka.test_transaction_writes import commit, stored, with_spares, write
+from tests.unit.kafka.txn_kit import GROUP, ID, Producer, a_cluster, a_producer, name_at, state_of
 from tests.unit.streaming.node.test_metrics import Collector
 
+from woodpecker.kafka.backend.refusals import RETRIABLE
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import transaction_admin_api as admin_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.names import Counter
@@ -146,6 +149,52 @@ async def test_a_replaced_coordinator_sends_its_clients_away(question):
             assert await producer.add("a") is Error.NOT_COORDINATOR
 
 
+@on_virtual_time
+async def test_a_replaced_coordinator_does_not_make_its_producer_wait_for_markers_forever():
+    async with a_cluster() as cluster:
+        producer, old = await a_producer(cluster), cluster.brokers["n0"]
+        await producer.write(b"1", 1)
+        cluster.cut("n0", "n2")
+        assert not await producer.end()
+        await replace_unnoticed(cluster, old, "p0")
+        ask_only(producer, old, await cluster.leading("p0"))
+        assert Error.NOT_COORDINATOR in [await producer.add("a") for _ in range(3)]
+
+
+@on_virtual_time
+async def test_a_producer_is_told_that_it_is_fenced_only_when_that_is_durable():
+    async with a_cluster() as cluster:
+        old, disk = await a_producer(cluster), cluster.brokers["n0"].site.disk
+        disk.is_held = True
+        starting = asyncio.ensure_future(a_producer(cluster))
+        assert await is_waiting(starting, 0.1)
+        adding = asyncio.ensure_future(old.add("a"))
+        assert await is_waiting(adding, 1)
+        disk.let_go()
+        assert (await adding, (await starting).epoch) == (Error.PRODUCER_FENCED, 1)
+
+
+@on_virtual_time
+async def test_a_topic_that_cannot_be_looked_up_now_gets_an_error_that_clients_retry():
+    async with a_cluster() as cluster:
+        broker = cluster.brokers["n0"]
+        broker.site.on_metadata.is_away = True
+        with pytest.raises(KafkaRefusal) as raised:
+            await broker.context.transactions.locate("new", 0)
+        broker.site.on_metadata.is_away = False
+        assert raised.value.reason in RETRIABLE
+
+
+@on_virtual_time
+async def test_spares_outlast_a_short_pause_between_transactions():
+    async with a_cluster() as cluster:
+        producer = await with_spares(cluster)
+        assert not await producer.end()
+        await asyncio.sleep(3)
+        assert not await producer.add("b")
+        assert await stored(cluster) == {"a", "b", GROUP}
+
+
 @pytest.mark.parametrize("question", ["producers", "abort"])
 @on_virtual_time
 async def test_a_replaced_leader_says_nothing_about_the_transactions_of_a_partition(question):
@@ -193,7 +242,7 @@ async def test_a_coordinator_stops_its_work_when_its_log_moves_or_its_member_sto
         await producer.write(b"1", 1)
         cluster.cut("n0", "n2")
         assert not await producer.end()
-        assert work_of(old)
+        assert len(work_of(old)) == len({*work_of(old)}) > 0
         await cluster.move("p0", "n1")
         assert not await producer.add("a")
         assert work_of(old) == []

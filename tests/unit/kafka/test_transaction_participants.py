@@ -94,6 +94,21 @@ async def test_offsets_are_confirmed_when_they_are_durable_and_all_of_a_large_co
 
 
 @on_virtual_time
+async def test_offsets_are_refused_for_a_later_epoch_only_when_that_is_durable():
+    async with a_cluster() as cluster:
+        old, broker = await a_producer(cluster), cluster.brokers["n3"]
+        new = await a_producer(cluster)
+        await commit(new, "a", b"1", 1)
+        assert not await new.add_group()
+        broker.site.disk.is_held, tasks = True, []
+        for producer in (new, old):
+            tasks.append(asyncio.ensure_future(producer.send_offset(2)))
+            assert await is_waiting(tasks[-1], 0.5)
+        broker.site.disk.let_go()
+        assert await asyncio.gather(*tasks) == [Error.NONE, Error.INVALID_PRODUCER_EPOCH]
+
+
+@on_virtual_time
 async def test_markers_are_confirmed_when_they_are_durable_also_if_they_are_repeated():
     async with a_cluster() as cluster:
         broker = cluster.brokers["n1"]
