@@ -38,7 +38,8 @@ async def test_a_writer_that_goes_on_after_the_fence_is_found(tmp_path: Path) ->
     [
         ("crash --members 1 --kills 1", "kafka_shows_aborted_batches", "aborted"),
         ("crash --members 1 --kills 3 --heavy", "kafka_compaction_keeps_the_oldest", "loss"),
-        ("queues --seconds 0 --workers 3 --ordered key", "queue_ignores_keys", "delivery order"),
+        # The keys are random, and only a job that follows an open one of its key shows this bug.
+        ("queues --seconds 45 --workers 3 --ordered key", "queue_ignores_keys", "delivery order"),
     ],
 )
 def test_a_planted_bug_is_found(tmp_path, line, mutant, rule):
