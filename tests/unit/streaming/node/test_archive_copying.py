@@ -19,6 +19,7 @@ from tests.unit.streaming.node.archive_kit import (
 )
 from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 from tests.unit.streaming.node.test_archive_compaction import a_topic
+from tests.unit.streaming.node.test_archive_holds import subscribe
 from tests.unit.streaming.node.test_archive_joining import slices_of
 from tests.unit.streaming.node.test_archive_overlap import held_log
 from tests.unit.streaming.node.test_archive_reading import control, natively
@@ -35,7 +36,8 @@ from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
-from woodpecker.streaming.core.batch_meta import Delete, Keep, Records
+from woodpecker.streaming.core.batch_meta import Commit, Delete, Keep, Records
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.node.archive import archiver, copying, rounds, scan, starts
 from woodpecker.streaming.node.archive.scan import LogScan, batches_of
 from woodpecker.streaming.node.archive.starts import Starts
@@ -56,6 +58,8 @@ class Writers:
         rng, vcid = self.rng, self.rng.choice([VCID, VCID, OTHER])
         values = [b"%d" % rng.getrandbits(200) for _ in range(rng.randint(1, 3))]
         action = rng.choice(["plain", "batch", "batch", "begin", "more", "end", "kafka"])
+        if rng.random() < 0.2:
+            commit_offset(self.leader, self.leader.sequencer.acked)
         if action == "plain":
             await self.producing.put(*values, vcid=vcid)
         elif action == "batch":
@@ -89,6 +93,11 @@ class Writers:
         self._kafka.remove(vcid)
         transactions = Transactions(self.leader, vcid)
         await self.rng.choice([transactions.commit, transactions.abort])(1)
+
+
+def commit_offset(leader, offset):
+    """Write a record of a group's coordinator, which belongs to no channel."""
+    leader.sequencer.write_entry(Commit(group="g", offsets=((VCID, Committed(offset, -1, "")),)))
 
 
 async def write_batch(leader, vcid, values):
@@ -250,7 +259,7 @@ async def test_a_transaction_that_expires_between_two_others_disturbs_neither():
 
 
 @on_virtual_time
-async def test_the_rounds_before_a_damaged_block_of_the_log_are_recorded(monkeypatch):
+async def test_the_rounds_before_a_damaged_block_of_the_log_are_recorded(monkeypatch, caplog):
     async def up_to_the_damage(*arguments):
         async with aclosing(steps(*arguments)) as found:
             async for step in found:
@@ -266,15 +275,17 @@ async def test_the_rounds_before_a_damaged_block_of_the_log_are_recorded(monkeyp
         monkeypatch.setattr(LogScan, "steps", up_to_the_damage)
         await asyncio.sleep(10)
         assert await archived(member) == [(0, b"a"), (1, b"b")]
+        assert "the block is damaged" in caplog.text
         monkeypatch.undo()
         await copied(member)
         assert await archived(member) == list(enumerate([b"a", b"b", b"c", b"d"]))
 
 
-@pytest.mark.parametrize("tail_bytes", [1, 3000, 1 << 20])
+@pytest.mark.parametrize("batches_a_step", [1, 3])
+@pytest.mark.parametrize("tail_bytes", [1 << 20, 3000, 1])
 @on_virtual_time
-async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_bytes):
-    monkeypatch.setattr(scan, "BATCHES_A_STEP", 2)
+async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_bytes, batches_a_step):
+    monkeypatch.setattr(scan, "BATCHES_A_STEP", batches_a_step)
     async with one_node(tail_bytes=tail_bytes) as (cluster, member):
         leader, producing, seqs = member.leader, await produce(cluster, member, "a"), []
         for _ in range(3):
@@ -282,8 +293,9 @@ async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_byte
             for count in (1, 2, 1):
                 await producing.send(*[b"native"] * count)
             seqs += [(await producing.ack()).seq for _ in range(3)]
-            seqs.append(leader.sequencer.acked)
-            await write_batch(leader, VCID, {0: b"kafka"})
+            for _ in range(2):
+                seqs.append(leader.sequencer.acked)
+                await write_batch(leader, VCID, {0: b"kafka"})
         bounds = [*seqs, leader.sequencer.acked]
         for first, begin in enumerate(bounds):
             for last, end in enumerate(bounds[first:], first):
@@ -464,7 +476,7 @@ async def test_a_channel_whose_part_is_given_up_holds_up_no_other(monkeypatch):
         uploads.release(0)
         await copied(member)
         assert await archived(member) == await archived(member, OTHER) == [(0, b"a")]
-        assert len(uploads.objects) == 2
+        assert len(member.leader.sequencer.fold.archive_objects) == 2
 
 
 @on_virtual_time
@@ -475,3 +487,57 @@ async def test_the_rounds_on_a_short_disk_are_small():
         await until(lambda: member.leader.sequencer.fold.archives.of(VCID).end_offset == 20)
         sizes = [one.size_bytes for one in member.leader.sequencer.fold.archive_objects.values()]
         assert max(sizes) < member.leader.disk.room.round_bytes + 2000
+
+
+@on_virtual_time
+async def test_the_records_of_coordinators_hide_no_message_from_a_round():
+    async with shared_log() as (_, member, producing):
+        for number in range(5):
+            commit_offset(member.leader, number)
+            await producing.put(b"%d" % number)
+        await copied(member)
+        assert await archived(member) == [(at, b"%d" % at) for at in range(5)]
+
+
+@on_virtual_time
+async def test_rounds_follow_each_other_until_all_that_is_due_is_copied():
+    async with shared_log(archive_object_bytes=2500, archive_interval_ms=60_000) as (
+        _,
+        member,
+        one,
+    ):
+        # These are too few bytes to become due by their size, but entries take more memory.
+        for _ in range(20):
+            await one.put(b"a")
+        await until(lambda: member.leader.sequencer.fold.archives, within_s=130)
+        await until(lambda: not member.leader.sequencer.fold.uncopied, within_s=5)
+        assert await archived(member) == list(enumerate([b"a"] * 20))
+
+
+@on_virtual_time
+async def test_no_round_takes_the_room_that_records_need():
+    async with shared_log(archive_min_age_ms=5000) as (cluster, member, producing):
+        disk = await put_on_disk(member, 1 << 33)
+        await producing.put(b"a")
+        disk.others_bytes = disk.total_bytes - 10_000
+        await member.leader.disk.look(at_once=True)
+        await asyncio.sleep(15)
+        assert await cluster.log.objects.list("archive/") == []
+        disk.others_bytes = 0
+        await copied(member)
+        assert await archived(member) == [(0, b"a")]
+
+
+@pytest.mark.parametrize("level", [4, None])
+@pytest.mark.parametrize("is_copied", [False, True])
+@on_virtual_time
+async def test_a_new_leader_keeps_the_expired_messages_of_a_subscription(level, is_copied):
+    async with shared_log(level=level, archive_min_age_ms=3000) as (cluster, member, producing):
+        await subscribe(member)
+        await producing.put(b"held")
+        if is_copied:
+            await copied(member)
+        await cluster.assign(member := await cluster.node("n2"))
+        await control(member, Keep(retention_age_s=1))
+        await asyncio.sleep(10)
+        assert await archived(member) == [(0, b"held")]

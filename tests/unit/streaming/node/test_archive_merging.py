@@ -35,6 +35,7 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copie
 from woodpecker.client.objects import LogObjects
 from woodpecker.core.staleness import StaleMetadata, closed_error
 from woodpecker.errors import NotWritten, Unavailable
+from woodpecker.streaming.codec.slices import decode_index
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
@@ -281,12 +282,14 @@ async def test_merges_wait_while_the_disk_is_tight(disk_bytes, slices):
         assert len(slices_of(member)) == slices
 
 
-@pytest.mark.parametrize("step_slices", [1, 1000])
+@pytest.mark.parametrize("older_objects", [0, 1, 2])
 @on_virtual_time
-async def test_a_tight_disk_still_moves_the_slices_of_a_half_dead_object(monkeypatch, step_slices):
-    monkeypatch.setattr(merge_planner, "STEP_SLICES", step_slices)
+async def test_a_tight_disk_still_moves_the_slices_of_a_half_dead_object(
+    monkeypatch, older_objects
+):
+    monkeypatch.setattr(merge_planner, "STEP_SLICES", 2)
     async with shared_log(**TWO_BLOCKS, **DISK_OBJECTS) as (_, member, producing):
-        await a_slice_each(member, producing, [0], [OTHER])
+        await a_slice_each(member, producing, range(older_objects), [OTHER])
         await fill(member, producing, 6)
         await put_on_disk(member, TIGHT_BYTES)
         last = slices_of(member)[-1]
@@ -296,3 +299,30 @@ async def test_a_tight_disk_still_moves_the_slices_of_a_half_dead_object(monkeyp
         await delete_below(member.leader, VCID, 12)
         await until(lambda: last.token not in member.leader.sequencer.fold.archive_objects)
         assert await archived(member) == messages(12, 18)
+
+
+@on_virtual_time
+async def test_a_short_disk_joins_no_slices_beyond_the_size_of_a_step():
+    async with shared_log(**SMALL) as (cluster, member, producing):
+        disk = await put_on_disk(member, 100_000)
+        await fill(member, producing)
+        await asyncio.sleep(5)
+        assert not is_joined(member)
+        disk.total_bytes = 400_000
+        await until(lambda: is_joined(member))
+        await check(cluster, member)
+
+
+@pytest.mark.parametrize("compact", [False, True])
+@on_virtual_time
+async def test_small_slices_become_one_block_whether_or_not_their_channel_is_compacted(compact):
+    async with shared_log(**MERGED) as (_, member, producing):
+        policy = Policy(compact=compact, min_compaction_lag_ms=3_600_000)
+        await control(member, SetPolicy(policy=policy))
+        for offset in range(8):
+            await producing.put(message(offset), keys=[b"k"])
+            await copied(member)
+        await asyncio.sleep(2)
+        (merged,) = slices_of(member)
+        assert len(decode_index(await member.leader.archive.read(merged), merged)) == 1
+        assert await archived(member) == messages(0, 8)

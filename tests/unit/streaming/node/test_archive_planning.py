@@ -84,7 +84,9 @@ class MadeUp:
 
     async def moved(self):
         await self.planner.fresh_jobs()
-        return [job.old[0].first_offset for job in await self.planner.moves()]
+        jobs = await self.planner.moves()
+        assert not any(job.is_join or job.is_merge for job in jobs)
+        return [job.old[0].first_offset for job in jobs]
 
 
 def ranges_of(jobs):

@@ -29,12 +29,14 @@ from tests.unit.streaming.node.test_archive_rounds import (
 from woodpecker.client.objects import LogObjects
 from woodpecker.core.staleness import closed_error
 from woodpecker.errors import NotWritten
+from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import expiry
 from woodpecker.streaming.core.archive.purging import patience_ms
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.node.archive import keyed_entries, purging
 from woodpecker.streaming.node.archive.joining import Join
 from woodpecker.streaming.node.archive.purging import Purges
+from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -247,17 +249,20 @@ async def test_only_damage_lets_the_search_for_exact_starts_pass_over_a_channel(
         raise closed_error("p0")
 
     async with shared_log() as (cluster, member, producing):
+        await cluster.create(member, 9)
         trims = {}
-        for vcid, first in ((VCID, message(0)), (OTHER, b"sound")):
+        for vcid, first in ((VCID, message(0)), (9, b"not trimmed"), (OTHER, b"sound")):
             trims[vcid] = Trim(before=(await producing.put(first, b"kept", vcid=vcid)).seq + 1)
             await copied(member)
+        await producing.put(b"a second slice")
+        await copied(member)
         if obstacle == "damage":
             await spoil(cluster, 0)
         else:
             monkeypatch.setattr(LogObjects, "read", refuse)
-        for vcid, trim in trims.items():
-            member.leader.sequencer.write_entry(trim, vcid=vcid)
-        await asyncio.sleep(3)
+        for vcid in (VCID, OTHER):
+            member.leader.sequencer.write_entry(trims[vcid], vcid=vcid)
+            await asyncio.sleep(3)
         assert member.leader.archive.damaged.count() == (obstacle == "damage")
         monkeypatch.undo()
         await until(lambda: start_of(member, OTHER) == (trims[OTHER].before, 1), within_s=2)
@@ -287,11 +292,29 @@ async def test_expired_messages_are_read_once_and_purged_only_when_their_age_is_
 
 
 @on_virtual_time
-async def test_a_new_leader_purges_before_it_has_copied_anything():
-    async with one_slice(**SOON) as topic:
+async def test_a_new_leader_soon_purges_what_may_have_waited_under_the_old_one():
+    async with one_slice(archive_dead_age_ms=300_000) as topic:
         await topic.native(*pairs(0, 1))
         await archive(topic)
-        await topic.change_leader()
         await delete_below(topic.member.leader, VCID, 1)
         await asyncio.sleep(5)
+        assert await stored_in_first(topic.member) == [0, 1]
+        await topic.change_leader()
+        await asyncio.sleep(5)
         assert await stored_in_first(topic.member) == [1]
+
+
+@on_virtual_time
+async def test_backups_learn_of_the_archive_before_a_trimmed_segment_is_copied(monkeypatch):
+    async def note_and_write(*arguments):
+        record = (await topic.cluster.admin.load(CHECKPOINTS.key(topic.cluster.log.log_id))).record
+        marks.append(record is not None and record.has_archive)
+        await write(*arguments)
+
+    marks, write = [], ArchiveStore.write
+    monkeypatch.setattr(ArchiveStore, "write", note_and_write)
+    async with one_slice(**SOON) as topic:
+        await topic.native(*pairs(0, 1))
+        await delete_below(topic.member.leader, VCID, 1)
+        await until(lambda: marks)
+        assert marks[0]
