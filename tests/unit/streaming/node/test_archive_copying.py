@@ -21,7 +21,7 @@ from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 from tests.unit.streaming.node.test_archive_compaction import a_topic
 from tests.unit.streaming.node.test_archive_holds import subscribe
 from tests.unit.streaming.node.test_archive_joining import slices_of
-from tests.unit.streaming.node.test_archive_overlap import held_log
+from tests.unit.streaming.node.test_archive_overlap import a_round_each, held_log
 from tests.unit.streaming.node.test_archive_reading import control, natively
 from tests.unit.streaming.node.test_archive_rounds import (
     OTHER,
@@ -31,9 +31,11 @@ from tests.unit.streaming.node.test_archive_rounds import (
     shared_log,
     start_of,
 )
+from tests.unit.streaming.node.test_kafka import new_batch, opened
 
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Corrupt, OutOfRange
+from woodpecker.kafka.ports import Connection
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Commit, Delete, Keep, Records
@@ -288,6 +290,7 @@ async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_byte
     monkeypatch.setattr(scan, "BATCHES_A_STEP", batches_a_step)
     async with one_node(tail_bytes=tail_bytes) as (cluster, member):
         leader, producing, seqs = member.leader, await produce(cluster, member, "a"), []
+        partition = await opened(cluster, member)
         for _ in range(3):
             # These share a block of the log.
             for count in (1, 2, 1):
@@ -295,7 +298,7 @@ async def test_a_scan_yields_each_batch_of_its_range_once(monkeypatch, tail_byte
             seqs += [(await producing.ack()).seq for _ in range(3)]
             for _ in range(2):
                 seqs.append(leader.sequencer.acked)
-                await write_batch(leader, VCID, {0: b"kafka"})
+                await partition.produce(new_batch(b"kafka"), Connection())
         bounds = [*seqs, leader.sequencer.acked]
         for first, begin in enumerate(bounds):
             for last, end in enumerate(bounds[first:], first):
@@ -456,13 +459,17 @@ async def test_a_trim_that_overtakes_the_second_reading_cuts_no_transaction(monk
 @pytest.mark.parametrize("tail_bytes", [1, 1 << 20])
 @on_virtual_time
 async def test_kafka_batches_that_follow_a_marker_or_fill_a_block_are_all_copied(tail_bytes):
-    async with shared_log(tail_bytes=tail_bytes) as (_, member, _):
-        leader, others = member.leader, Transactions(member.leader, OTHER)
+    async with shared_log(tail_bytes=tail_bytes) as (cluster, member, _):
+        partition, others = await opened(cluster, member), Transactions(member.leader, OTHER)
+
+        async def write(value):
+            await partition.produce(new_batch(value), Connection())
+
         await others.write(1, b"committed")
-        writes = [write_batch(leader, VCID, {0: b"%100d" % at}) for at in range(12)]
+        writes = [write(b"%50d" % at) for at in range(50)]
         await asyncio.gather(*writes[:6], others.commit(1), *writes[6:])
         await copied(member)
-        assert [entry.offset for entry in await entries_of(member)] == [*range(12)]
+        assert [entry.offset for entry in await entries_of(member)] == [*range(50)]
 
 
 @on_virtual_time
@@ -541,3 +548,14 @@ async def test_a_new_leader_keeps_the_expired_messages_of_a_subscription(level, 
         await control(member, Keep(retention_age_s=1))
         await asyncio.sleep(10)
         assert await archived(member) == [(0, b"held")]
+
+
+@on_virtual_time
+async def test_a_round_waits_for_every_earlier_one_and_so_none_is_repeated(monkeypatch):
+    async with held_log(monkeypatch, [0, 1]) as (_, member, producing, uploads):
+        await a_round_each(producing, b"a", b"b", b"c")
+        for number, values in enumerate([[b"a"], [b"a", b"b", b"c"]]):
+            uploads.release(number)
+            await asyncio.sleep(3)
+            assert await archived(member) == list(enumerate(values))
+        assert len(uploads.objects) == 3

@@ -263,7 +263,8 @@ async def test_only_damage_lets_the_search_for_exact_starts_pass_over_a_channel(
         for vcid in (VCID, OTHER):
             member.leader.sequencer.write_entry(trims[vcid], vcid=vcid)
             await asyncio.sleep(3)
-        assert member.leader.archive.damaged.count() == (obstacle == "damage")
+        damaged = [*map(member.leader.archive.damaged.has, slices_of(member))]
+        assert damaged == [obstacle == "damage", False]
         monkeypatch.undo()
         await until(lambda: start_of(member, OTHER) == (trims[OTHER].before, 1), within_s=2)
         reads = archive_reads(member)
