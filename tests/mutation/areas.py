@@ -72,7 +72,10 @@ AREAS = {
         unit/streaming/node/test_keeping.py unit/streaming/node/test_few_rewrites.py
         unit/streaming/node/test_trimmed_segments.py unit/streaming/test_freed_space.py
         unit/streaming/test_shared_space.py unit/kafka/test_compact_retention.py
-        unit/backup/test_archive_backup.py simulation/test_checksums.py""",
+        unit/kafka/test_slowed_producers.py unit/kafka/test_compaction_lag.py
+        unit/cli/test_channel_verify.py unit/backup/test_large_slices.py
+        unit/backup/test_archive_backup.py simulation/test_checksums.py
+        simulation/test_small_disks.py""",
         (
             "stream-archive",
             "stream-archive-overlap",
