@@ -28,6 +28,7 @@ class Rebalanced(Feature):
         self._is_split = True
 
     def check(self, day):
-        topics = [day.shell.json("channel", "describe", name) for name in (TOPIC, NEIGHBOUR)]
+        names = TOPIC, NEIGHBOUR, *day.others
+        topics = [day.shell.json("channel", "describe", name) for name in names]
         logs = {part["pchannel"] for topic in topics for part in topic.get("parts") or [topic]}
-        assert ("p5000" in logs) == self._is_split
+        assert ("p5000" in logs) == self._is_split, topics
