@@ -85,6 +85,19 @@ async def test_each_partition_keeps_its_own_positions_and_offsets_through_two_re
         ]
 
 
+@on_virtual_time
+async def test_each_partition_refuses_the_positions_that_its_original_got_after_the_backup():
+    async with serving() as (here, service):
+        orders = await service.native.create_channel("orders", partitions=3)
+        await here.back_up()
+        later = [(await send(orders.partition(at), [at]))[0] for at in range(3)]
+        await bring_back(here, service, "orders=copy")
+        copy = await service.native.open_channel("copy")
+        for number, position in enumerate(later):
+            with pytest.raises(wp.OutOfRange, match="discard what you have read since the backup"):
+                await read(copy.partition(number), start=position.after())
+
+
 @pytest.mark.parametrize("pause_s", [0, ARCHIVED_S])
 @on_virtual_time
 async def test_interleaved_native_transactions_come_back_whole_or_not_at_all(pause_s):

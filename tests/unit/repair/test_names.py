@@ -6,7 +6,7 @@ import pytest
 from tests.unit.repair.kit import a_store
 
 import woodpecker as wp
-from woodpecker.app.repair.finding import check_all
+from woodpecker.app.repair.finding import check_all, is_placeholder
 from woodpecker.app.repair.holds import find_holds
 from woodpecker.app.repair.log_holds import resume_retention
 from woodpecker.app.repair.store import apply_repair, plan_repair
@@ -201,3 +201,17 @@ async def test_options_that_an_older_version_changed_after_a_repair_are_no_sign_
         await store.put_back(old)
         await store.repair()
         assert (await store.manifest("a")).options == options
+
+
+@pytest.mark.parametrize("segments", [(), ("x",), ("x", "y")])
+@on_virtual_time
+async def test_a_log_that_awaits_its_journals_gives_up_its_name_only_if_it_has_no_data(segments):
+    async with a_store() as store:
+        await store.write("a", mode="object")
+        created = await store.manifest("a")
+        await store.write("a", *segments)
+        if len(segments) > 1:
+            # Older versions left nothing of an empty segment, so data may follow a gap.
+            await store.remove(keys.segment_prefix(created.log_id, 0))
+        assert await is_placeholder(store.env, replace(created, awaited=())) == (not segments)
+        assert not await is_placeholder(store.env, created)
