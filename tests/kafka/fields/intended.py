@@ -10,6 +10,10 @@ INTENDED = {
         "*/share.isolation.level/value: read_uncommitted, not read_committed",
         "*heartbeat?interval?ms*: 5000, not 3000",
     ],
+    "A replication factor of 0 means the default, because Go's clients send it for an unset field.": [
+        "CreateTopics/contradictions/topics/no-factor/*",
+        "ListConfigResources/usual/config_resources/no-factor: (missing), not {...}",
+    ],
     "Few settings of brokers and groups exist or can be changed, and none has a description.": [
         "DescribeConfigs/broker/*/read_only: False, not True",
         "*/min.insync.replicas/config_source: 3, not 5",
