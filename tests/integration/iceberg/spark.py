@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import shutil
 import sys
@@ -97,7 +98,10 @@ async def spark_on(lake, directory):
     # The JVM ends when its pipe to the Python process closes.
     async with running_async(argv, env=env, **options) as process:
         spark = Spark(process, directory)
-        await spark.run(_session_block(lake))
+        # Sessions that start together would spoil each other's downloads in Ivy's cache.
+        with (CACHE / "ivy.lock").open("w") as lock:
+            await asyncio.to_thread(fcntl.flock, lock, fcntl.LOCK_EX)
+            await spark.run(_session_block(lake))
         yield spark
 
 
