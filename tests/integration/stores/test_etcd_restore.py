@@ -142,6 +142,12 @@ async def test_three_members(tmp_path, seaweed, mode, processes, release):
         # A leader may take messages until it notices, and they must survive too.
         acknowledged += site.send("orders", 30, seconds=3)
         await site.until_status_says(ADVICE)
+        if processes == "running":
+            # The restored record is that of its earlier process, so this member exits.
+            async with asyncio.timeout(PATIENCE_S):
+                while site.nodes[0].is_running:
+                    await asyncio.sleep(0.1)
+            assert "another process has taken its name" in site.nodes[0].log_file.read_text()
         await site.until_journals_serve()
         await site.must("repair", "--yes")
         await asyncio.gather(*(node.wait_ready(PATIENCE_S) for node in site.nodes))
