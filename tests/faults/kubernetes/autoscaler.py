@@ -129,8 +129,10 @@ async def slow_producers(namespace):
 
 
 async def use_up_cpu(namespace):
-    """The same light load is too much for members that request a tenth of a core."""
-    release, _ = await install(namespace, "cpu=100m")
+    """The same light load is too much for members that request very little CPU time."""
+    # The load takes 55m of each member on a fast machine. This request makes that twice the 66%
+    # at which the autoscaler acts.
+    release, _ = await install(namespace, "cpu=40m")
     load = await release.load(clients=("kafka",), **LIGHT)
     async with namespace.run.fault("grow because of CPU use"):
         await grows(release, load, "cpu")
