@@ -48,6 +48,9 @@ from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.testing.virtual import on_virtual_time
 
+MOST_OPEN = 8  # a producer may have no more transactions
+KEEP_ALIVE_MS = 60_000  # longer than any run, so that none expires
+
 
 class Writers:
     """Write natively, in Kafka's format, and in interleaved transactions of both kinds."""
@@ -71,10 +74,11 @@ class Writers:
         elif action == "kafka":
             await Transactions(self.leader, vcid).write(1, *values)
             self._kafka.add(vcid)
-        elif action == "begin" or not self._native:
+        elif (action == "begin" and len(self._native) < MOST_OPEN) or not self._native:
             self._number += 1
             self._native[self._number] = vcid
-            await self.producing.put(*values, vcid=vcid, txn_number=self._number, begin=True)
+            begin = {"txn_number": self._number, "begin": True, "keep_alive_ms": KEEP_ALIVE_MS}
+            await self.producing.put(*values, vcid=vcid, **begin)
         elif action == "more":
             number = rng.choice(list(self._native))
             await self.producing.put(*values, vcid=self._native[number], txn_number=number)
