@@ -12,6 +12,7 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from tests.property.test_writer_chaos import Story
@@ -19,7 +20,11 @@ from tests.seeds import seeds
 from tests.unit.client.writing_kit import Site, World
 from tests.unit.segments.quorum_kit import FakeCluster, FakeNode
 
-from woodpecker.core.ids import Kind
+from woodpecker.client.sealing import write_sealed
+from woodpecker.codec.messages import Done, RefusedReply, Upload
+from woodpecker.core.ids import Kind, State
+from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.rpc.base import Responder
 from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.testing.faulty import FaultySegments
 from woodpecker.testing.sim.network import Conditions
@@ -51,11 +56,28 @@ class QuorumWorld(World):
         self.cluster.replicas = self.rng.choice([3, 3, 5])
         self.struck: Counter[str] = Counter()
         self.may_empty = True
+        self.cluster.on_upload = self.on_upload
 
     def site(self, number: int = 0) -> Site:
         if number not in self._sites:
             self._sites[number] = QuorumSite(self, number)
         return self._sites[number]
+
+    def on_upload(self, request: Upload, responder: Responder) -> None:
+        self.site(96).runtime.spawn(self.upload(request, responder), "late upload")
+
+    async def upload(self, request: Upload, responder: Responder) -> None:
+        """Write the sealed object, which is the only copy if its node is emptied later [L27]."""
+        manifest = await self.manifest()
+        try:
+            for segment in manifest.segments:
+                if segment.id == request.target.segment_id:
+                    closed = replace(segment, state=State.CLOSED, end=request.end)
+                    await write_sealed(self.site(96).env, manifest, closed)
+                    return responder.reply(Done())
+            raise NotFound("the segment was dropped")
+        except WoodpeckerError as error:
+            return responder.reply(RefusedReply(code="unavailable", text=str(error)))
 
     async def storm(self) -> None:
         """Strike a node now and then; each recovers by itself."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.environment import Environment
 from woodpecker.client.sealed_objects import read_register
+from woodpecker.client.uploaded import any_copy
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
@@ -23,7 +24,7 @@ async def scan_blocks(
     Raises: NotFound: the segment was sealed or removed meanwhile. Corrupt, Unavailable.
     """
     scan = ChainScan(manifest.log_id, segment, f"log {manifest.name!r} segment {segment.id}")
-    source = env.source(manifest, segment)
+    source = any_copy(env, manifest, segment)
     try:
         async with closing(source.blocks(segment.base_seq)) as blocks:
             async for block in blocks:

@@ -20,6 +20,7 @@ from woodpecker.client.kept import on_kept
 from woodpecker.client.large_objects import Checker, in_parts, is_large
 from woodpecker.client.objects import LogObjects
 from woodpecker.client.reader_start import find_acknowledged_tail
+from woodpecker.client.uploaded import any_copy
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
@@ -354,7 +355,7 @@ class _Export:
     async def _blocks_from(
         self, manifest: Manifest, segment: Segment, next_seq: int
     ) -> AsyncIterator[AsyncIterator[Block]]:
-        source = self._env.source(manifest, segment)
+        source = any_copy(self._env, manifest, segment)
         try:
             # Starting at the last entry written, and not after it, skips no block without entries.
             async with closing(source.blocks(max(segment.base_seq, next_seq - 1))) as blocks:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from woodpecker.client.environment import Environment
 from woodpecker.core.manifest import Manifest
-from woodpecker.errors import Corrupt, NotFound
+from woodpecker.errors import Corrupt, NotFound, Unavailable
 
 T = TypeVar("T")
 
@@ -31,8 +32,21 @@ async def on_kept(
         except NotFound as error:
             now = await env.catalog.read(manifest.name, log_id=manifest.log_id)
             if now == manifest:
+                now = await current_manifest(env, manifest)
+            if now == manifest:
                 where = f"log {manifest.name!r}"
                 raise Corrupt(
                     f"{where}: data that the manifest refers to is missing: {error}", where=where
                 ) from error
             manifest = now
+
+
+async def current_manifest(env: Environment, manifest: Manifest) -> Manifest:
+    """Read the manifest of a log whose data is missing, before that is called damage [L38].
+
+    Raises: StaleMetadata: a seal or a trim that the manifest lacks explains it. Unavailable.
+    """
+    with suppress(Unavailable):
+        await env.staleness.check_log(manifest, is_thorough=True)
+    # The check also passes if a repair has just replaced the manifest.
+    return await env.catalog.read(manifest.name, log_id=manifest.log_id)

@@ -6,6 +6,7 @@ import logging
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.client.uploaded import any_copy
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
@@ -214,7 +215,7 @@ class _Finder:
         async with closing(segments):
             # Timestamps never decrease, so the first segment is the right one.
             async for segment in segments:
-                source = self._env.source(manifest, segment)
+                source = any_copy(self._env, manifest, segment)
                 try:
                     return await source.seq_at(timestamp_us)
                 finally:

@@ -9,10 +9,11 @@ from collections.abc import AsyncGenerator, AsyncIterator
 
 from woodpecker.client.batch import Batch
 from woodpecker.client.environment import Environment
+from woodpecker.client.kept import current_manifest
 from woodpecker.client.reader_start import Range, resolve_range
 from woodpecker.client.reader_wait import TailWait
 from woodpecker.client.retry_budget import PATIENCE_MS, Patience, RetryBudget, Stall, Waiting
-from woodpecker.client.sealing import written_ahead
+from woodpecker.client.uploaded import written_ahead
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Segment
@@ -267,6 +268,7 @@ class Walk:
         if is_open and manifest.segments[-1].id == self._place.segment_id:
             await self._wait_for(None)  # a take-over is in progress or was interrupted
         elif self._lost > MAX_LOST:
+            await current_manifest(self._env, manifest)  # raises if the metadata is old
             raise Corrupt(f"{error}; the metadata still names it", where=self._name) from error
         else:
             await self._retries.back_off(error)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 
 from woodpecker.client.chain import ChainScan
+from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.sealed import (
@@ -21,7 +22,7 @@ from woodpecker.codec.sealed import (
     parse_index_object,
     parse_register,
 )
-from woodpecker.core.manifest import Sealed, Segment
+from woodpecker.core.manifest import Manifest, Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import Corrupt
@@ -208,3 +209,9 @@ def _check_footer(footer: Footer, scan: ChainScan, where: str) -> None:
     )  # fmt: skip
     if found != wanted:
         raise Corrupt(f"{where}: the footer does not fit the blocks", where=f"{where} footer")
+
+
+def sealed_key(manifest: Manifest, segment: Segment) -> str:
+    """The one key at which this closed segment is sealed."""
+    assert segment.end is not None
+    return keys.sealed(manifest.log_id, segment.id, segment.end.seq, segment.end.digest)

@@ -23,9 +23,9 @@ from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import last_closed, register_before
 from woodpecker.client.environment import Environment
 from woodpecker.client.indexing import WRITE_TRIES, write_index
-from woodpecker.client.sealed_objects import SealedCheck, check_sealed, read_tail
+from woodpecker.client.kept import current_manifest
+from woodpecker.client.sealed_objects import SealedCheck, check_sealed, read_tail, sealed_key
 from woodpecker.client.written_index import Described
-from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.checksum import Checksum
 from woodpecker.core.collect import Collector
@@ -95,6 +95,8 @@ async def seal_log(
         except (NotFound, Conflict) as error:
             if _needs(await env.catalog.read(name, log_id=log_id)) != _needs(manifest):
                 continue  # another worker has sealed it, or trimmed it or an earlier segment
+            if _needs(await current_manifest(env, manifest)) != _needs(manifest):
+                continue
             where = f"log {name!r} segment {segment.id}"
             raise Corrupt(
                 f"{where} cannot be sealed, data that the manifest refers to is missing: {error}",
@@ -224,28 +226,6 @@ async def write_sealed(
     if (linked := await _seal_in_place(env, manifest, segment, objects, before, pace)) is None:
         await _write(env, manifest, segment, before, ahead)
     return _check_register(manifest, linked or await check(), before)
-
-
-def sealed_key(manifest: Manifest, segment: Segment) -> str:
-    """The one key at which this closed segment is sealed."""
-    assert segment.end is not None
-    return keys.sealed(manifest.log_id, segment.id, segment.end.seq, segment.end.digest)
-
-
-async def written_ahead(env: Environment, manifest: Manifest, segment: Segment) -> Segment | None:
-    """Return a CLOSED segment as if it were SEALED if its object already exists, or else None.
-
-    A takeover has the object written when too few nodes can hold the blocks. It may then be the
-    only copy, even before the segment is marked as sealed.
-
-    Raises: Unavailable.
-    """
-    key = sealed_key(manifest, segment)
-    found = await env.objects_of(manifest, segment).head(key)
-    if found is None:
-        return None
-    sealed = Sealed(key=key, size=found.size, checksum="")  # readers check blocks and index
-    return replace(segment, state=State.SEALED, sealed=sealed)
 
 
 def _check_register(manifest: Manifest, check: SealedCheck, before: Register) -> SealedCheck:

@@ -1,8 +1,8 @@
 """Keeps a client from acting on a manifest that is older than the log's data.
 
 [L38] A client searches for evidence [L37] before it takes a log over, sweeps, verifies or deletes it,
-before it calls a name free, and whenever a manifest shows less than an earlier one. Before it reads,
-seals, trims or alters a log, or opens a segment without closing one, a recent search is enough.
+before it calls a name free or missing data damaged, and whenever a manifest has gone back. To read,
+seal, trim or alter a log, or to open a segment without closing one, a recent search is enough.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from woodpecker.client.notes import damaged_notes, possible_moves, rewrite_note
 from woodpecker.client.repair import beyond_repair, check_retained, repair_segment
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.client.snapshot_checks import SnapshotId, verify_snapshots
+from woodpecker.client.uploaded import any_copy
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import ZERO_DIGEST, State
@@ -292,7 +293,7 @@ class _Walk:
     async def _scan_blocks(self, manifest: Manifest, segment: Segment) -> ChainScan:
         """Blocks of a CLOSED segment up to E, or of the OPEN one as far as is visible."""
         scan = ChainScan(manifest.log_id, segment, f"log {self._name!r} segment {segment.id}")
-        source = self._env.source(manifest, segment)
+        source = any_copy(self._env, manifest, segment)
         try:
             async with closing(source.blocks(segment.base_seq)) as blocks:
                 async for block in blocks:

@@ -15,7 +15,8 @@ from dataclasses import replace
 from woodpecker.client.environment import Environment
 from woodpecker.client.noting import note_journals_patiently
 from woodpecker.client.retention import drop_trimmed
-from woodpecker.client.sealing import seal_log, sealed_key, write_sealed
+from woodpecker.client.sealed_objects import sealed_key
+from woodpecker.client.sealing import seal_log, write_sealed
 from woodpecker.client.takeover import close_for_writer, close_open_segment
 from woodpecker.codec.compression import Buffer
 from woodpecker.core import silent_writers

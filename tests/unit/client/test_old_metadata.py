@@ -15,9 +15,11 @@ from woodpecker.client import snapshot_checks
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import finish_deletions
 from woodpecker.client.retention import drop_trimmed
+from woodpecker.client.sealing import seal_log
 from woodpecker.client.snapshots import SnapshotStore
 from woodpecker.codec import keys, notes
 from woodpecker.codec.records import encode_manifest
+from woodpecker.core.commands import TrimLog
 from woodpecker.core.manifest import Anchor, Manifest
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.metadata.catalog import Catalog
@@ -103,6 +105,28 @@ async def test_old_metadata_is_not_reported_as_damage():
     assert Event.CORRUPT not in events
     # A backup would advise to delete the log, which a repair brings back whole.
     assert advice_for([raised.value]) == ""
+
+
+@pytest.mark.parametrize(
+    ("job", "has_sealed"), [(drop_trimmed, False), (drop_trimmed, True), (seal_log, True)]
+)
+async def test_a_manifest_that_lacks_only_a_seal_or_a_drop_is_called_old(client, job, has_sealed):
+    log, env = await client.create_log("a"), client.environment
+    for payload in (b"one", b"two"):
+        async with log.open_writer(producer="p") as writer:
+            await writer.append_many([payload], sequence=writer.next_sequence)
+    if has_sealed:
+        await seal_log(env, "a", once=True)
+    await write(log, b"three")
+    await env.catalog.change("a", TrimLog(log_id=log.log_id, before=2, visible=3))
+    old = await env.catalog.store.list("meta/")
+    await seal_log(env, "a")
+    await drop_trimmed(env, "a")
+    await put_back(client, old)
+    with pytest.raises(StaleMetadata):
+        await job(env, "a")
+    await repair(client)
+    assert [entry.payload async for entry in log.read()] == [b"three"]
 
 
 async def test_an_intact_snapshot_is_not_called_damaged_because_the_metadata_is_old(client):

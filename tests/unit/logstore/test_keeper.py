@@ -14,7 +14,8 @@ from tests.unit.logstore.keeper_kit import BLOCK_BYTES, NODES, Cell, a_cell
 
 from woodpecker.client.deletion import delete_log
 from woodpecker.client.environment import Environment
-from woodpecker.client.sealing import sealed_key, write_sealed
+from woodpecker.client.sealed_objects import sealed_key
+from woodpecker.client.sealing import write_sealed
 from woodpecker.client.takeover import close_at, close_open_segment, raise_epoch
 from woodpecker.codec import keys
 from woodpecker.core.ids import State

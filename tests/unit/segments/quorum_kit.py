@@ -188,7 +188,7 @@ class FakeNode:
                 self._find(request, responder)
             case Upload():
                 self.uploads.append(request)
-                responder.reply(Done())
+                self.cluster.on_upload(request, responder)
             case ListSegments():
                 # The metadata of these tests is never old, so there are no later segments.
                 responder.reply(Status(text=b"[]"))
@@ -253,7 +253,13 @@ class FakeNode:
             copy.replica = rules.on_synced(copy.replica, fence=True)
             saved = self.disk.copies.setdefault(key, Copy(copy.replica))
             saved.replica = structs.replace(saved.replica, fence=copy.replica.fence)
-            assert rules.is_voting(copy.replica)
+            vote()
+
+        def vote() -> None:
+            if not rules.is_voting(copy.replica):
+                # Repaired blocks are queued after the fence, so wait for them too.
+                self._when_synced(vote)
+                return
             told = rules.vote(self._me(), copy.replica)
             size = sum(len(block) for block in copy.blocks)
             said = Voted(tip=told.tip, complete=told.is_complete, size_bytes=size, lac=told.lac)
@@ -462,6 +468,10 @@ class FakeCluster:
         self.stores: list[QuorumSegments] = []
         self.told: list[tuple[str, str]] = []
         self.forgets = False  # a node that is told of anything forgets all it has
+
+    def on_upload(self, request: Upload, responder: Responder) -> None:
+        """Answer without writing anything. A test that has a bucket replaces this."""
+        responder.reply(Done())
 
     def node(self, number: int) -> FakeNode:
         return self.nodes[f"n{number}"]
