@@ -20,6 +20,7 @@ from tests.combinations.stateful.reference import Entry
 from tests.combinations.stateful.trial import Setup
 
 import woodpecker as wp
+from woodpecker.app.repair.store import plan_repair
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
@@ -176,6 +177,17 @@ class Story:
         await self.cluster.start()
         return findings
 
+    async def needs_repair(self):
+        async with self.cluster.store() as store:
+            return bool((await plan_repair(store.environment)).findings.changes)
+
+    async def check_unless_it_stops(self):
+        """Check the topics. A read may notice old metadata, but must then stop the service."""
+        try:
+            await asyncio.wait_for(self.check(), NOTICED_S)
+        except (TimeoutError, wp.Corrupt):
+            assert await self.put_back(snapshot_of(self.town), kill=False), "a read hangs"
+
     async def check(self):
         channels = set(await self.client.list_channels())
         assert channels == self.topics.keys(), "other topics exist than were created"
@@ -220,11 +232,16 @@ async def random_story(story):
     has_stopped = await story.put_back(snapshot, kill=kill)
     if not (has_stopped or kill):
         # A running leader may notice an old manifest only when it writes, or leave that to the next.
-        await story.check()
+        await story.check_unless_it_stops()
         writes = [asyncio.create_task(story.send(name)) for name in story.topics]
         await story.wait()
         await story.cluster.kill()
         has_stopped = await story.put_back(snapshot_of(story.town))
+    if not has_stopped and await story.needs_repair():
+        # A manifest that lacks only a seal or a drop is noticed by the job that repeats it.
+        await story.check_unless_it_stops()
+        await story.wait()
+        has_stopped = True
     if has_stopped:
         findings = await story.repair(interrupted_after_s=rng.choice((0, rng.uniform(0, 0.5))))
         changes = findings.changes

@@ -17,13 +17,16 @@ import woodpecker as wp
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair import service
 from woodpecker.codec import keys
-from woodpecker.streaming.codec.records import LAYOUT, PCHANNELS, VCHANNELS
+from woodpecker.streaming.codec.records import COUNTERS, LAYOUT, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.access.users import with_quota
 from woodpecker.streaming.core.backup import repairing
 from woodpecker.streaming.core.backup.stamps import PREFIX, stamps_in
 from woodpecker.streaming.core.channels import recovering
+from woodpecker.streaming.core.groups.records import home_of
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata import stamps
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node import owner
 from woodpecker.streaming.node.splitting import delete_unused_log
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
@@ -42,6 +45,86 @@ def test_a_leader_whose_idle_writer_has_ended_is_replaced():
         leader.writer._committer.end(wp.Corrupt("its segment is not in the old manifest"))
         await asyncio.wait_for(story.send("a"), 60)
         await story.check()
+
+    tell(scenario)
+
+
+def test_a_leader_that_finds_an_old_manifest_in_a_proof_stops_the_service():
+    async def scenario(story):
+        await story.create("a")
+        key = keys.manifest("stream.p0")
+        old = snapshot_of(story.town)[key]
+        for change in (story.send, story.wait, story.send, story.wait):
+            await change("a")
+        put_back(story.town, snapshot_of(story.town) | {key: old})
+        ((_, leader),) = story.town.leaders()
+        with pytest.raises(Refused, match="older than the data"):
+            await leader.prove()
+        assert "older than the data" in leader.context.stamps.problem
+        await story.repair()
+        await story.check()
+
+    tell(scenario)
+
+
+def without_homes(story):
+    """Return the metadata from the first start, before groups were given their place."""
+    snapshot = next(one for one in story.moments if COUNTERS.path in one)
+    assert b'"homes":0' in snapshot[COUNTERS.path].value
+    return snapshot
+
+
+def test_transactions_work_on_members_that_have_run_through_a_repair():
+    async def scenario(story):
+        await story.create("a")
+        assert await story.put_back(without_homes(story), kill=False)
+        await story.repair()
+        await asyncio.wait_for(story.transact("a"), 60)
+
+    tell(scenario)
+
+
+async def with_groups_in_other_logs(story):
+    """Return old metadata with one log and no homes, after groups have got three logs."""
+    await story.create("a")
+    await story.cluster.kill()
+    async with story.cluster.store() as store:
+        stored = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+        await stored.change(COUNTERS, lambda found: replace(found, homes=0))
+        old = snapshot_of(story.town)
+        await stored.change(COUNTERS, lambda found: replace(found, pchannels=3, homes=3))
+    await story.cluster.start()
+    return old
+
+
+def test_offsets_that_are_committed_after_a_repair_outlive_the_members_that_ran_through_it():
+    async def scenario(story):
+        old = await with_groups_in_other_logs(story)
+        # The repair finds this group in the first log, and concludes that one log holds all.
+        name = next(one for one in "ghijklmn" if home_of(f"group-{one}", 3) == 0)
+        await story.create(name)
+        await story.commit(name)
+        # Members would exit if they found the records of their earlier runs.
+        now = snapshot_of(story.town)
+        members = {key: one for key, one in now.items() if key.startswith("stream/node/")}
+        assert await story.put_back(old | members, kill=False)
+        await story.repair()
+        for name in "cdef":
+            await story.create(name)
+            await story.commit(name)
+        await story.restart()
+        await story.check()
+
+    tell(scenario)
+
+
+def test_a_member_that_starts_on_old_metadata_does_not_hide_groups_from_the_repair():
+    async def scenario(story):
+        old = await with_groups_in_other_logs(story)
+        for name in "bcde":
+            await story.create(name)
+            await story.commit(name)
+        await stops_and_recovers(story, old)
 
     tell(scenario)
 

@@ -136,7 +136,7 @@ class Cluster:
         for topic in "ab":
             await self.create(topic, LOG_OF[topic])
         for broker in self.brokers.values():
-            await broker.context.groups._find_homes()
+            await broker.context.groups._homes.find()
         return self
 
     async def add(self, name, *, has_kafka=True):

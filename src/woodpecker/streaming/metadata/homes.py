@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.records import Counters
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 
 
@@ -27,3 +30,35 @@ async def find_homes(records: StreamRecords) -> int:
     if seen.record is None or not seen.record.pchannels:
         return 0
     return seen.record.homes or (await records.change(COUNTERS, decide, seen=seen)).record.homes
+
+
+class Homes:
+    """Remembers the result of ``find_homes`` until the service stops for a repair.
+
+    A repair of metadata that lacks the number may choose another one [C35].
+
+    Attributes:
+        count: the number, or 0 while it is not known.
+    """
+
+    def __init__(self, records: StreamRecords, stamps: Stamps) -> None:
+        self.count = 0
+        self._records = records
+        self._stamps = stamps
+        stamps.listeners.append(self._forget)
+
+    async def find(self) -> int:
+        """Return the number, or 0 if it cannot be known yet. Raises: WoodpeckerError."""
+        if self.count or self._stamps.problem:
+            return self.count
+        counters = (await self._records.load(COUNTERS)).record or Counters()
+        if not (count := counters.homes) and counters.pchannels:
+            # A number that is chosen from old metadata would hide the groups from the repair.
+            with suppress(StaleMetadata):
+                await self._stamps.check(needs_bucket=False)
+                count = await find_homes(self._records)
+        self.count = 0 if self._stamps.problem else count
+        return self.count
+
+    def _forget(self) -> None:
+        self.count = 0

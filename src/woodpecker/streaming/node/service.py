@@ -27,6 +27,7 @@ from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.core.values import Start
+from woodpecker.streaming.metadata.homes import Homes
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -157,10 +158,11 @@ class StreamingNode:
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog = NodeCatalog(records, runtime, self.relay)
         self.lost = asyncio.Event()  # set when the node has lost its record for good
-        self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
+        self.stamps = stamps or Stamps(records, client.environment.places.objects(""), runtime)
+        self.transactions = NodeTransactions(runtime, records, self.stamps, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
-        self._mirrored_groups = GroupRequests()
+        self._mirrored_groups = GroupRequests(Homes(records, self.stamps))
         self._children, self.scheduler = Children(dialer, routing), Scheduler()
         self._session = self._new_session(records, runtime, settings)
         authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
@@ -168,7 +170,7 @@ class StreamingNode:
             runtime=runtime,
             client=client,
             records=records,
-            stamps=stamps or Stamps(records, client.environment.places.objects(""), runtime),
+            stamps=self.stamps,
             catalog=self.catalog,
             observer=observer,
             settings=settings,
@@ -315,8 +317,8 @@ class StreamingNode:
     ) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
-        if self._halt not in self._context.stamps.listeners:
-            self._context.stamps.listeners.append(self._halt)
+        if self._halt not in self.stamps.listeners:
+            self.stamps.listeners.append(self._halt)
         record = await self._session.register(
             address=self.address,
             zone=self.zone,
@@ -372,7 +374,7 @@ class StreamingNode:
 
     def _halt(self) -> None:
         for owner in list(self._owners.values()):
-            owner.halt(self._context.stamps.problem)
+            owner.halt(self.stamps.problem)
 
     def _record_changed(self, record: NodeRecord) -> None:
         _log.info("node %s: draining=%s frozen=%s", self.node, record.draining, record.frozen)
@@ -586,8 +588,8 @@ class StreamingNode:
 
         Raises: Refused (MOVED).
         """
-        if self._context.stamps.problem:
-            raise Refused(moved(self._context.stamps.problem))
+        if self.stamps.problem:
+            raise Refused(moved(self.stamps.problem))
         owner = self._owners.get(pchannel)
         leader = None if owner is None else owner.serving
         if owner is None or leader is None or leader.refusal is not None:

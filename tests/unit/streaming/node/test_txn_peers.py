@@ -8,10 +8,13 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.streaming.node.kit import Cluster
 
+from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.records import Counters, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.homes import Homes
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.txn.peers import FIRST_TIMEOUT_MS, LAST_TIMEOUT_MS, Peers
 from woodpecker.testing.virtual import on_virtual_time
@@ -29,7 +32,9 @@ class Members:
         self.records = StreamRecords(self.site.store, self.site.runtime)
         self.leader, self.script, self.calls = None, [], []
         dialer = self if has_dialer else None
-        self.peers = Peers(self.site.runtime, self.records, dialer, lambda _: self._answer("here"))
+        runtime, objects = self.site.runtime, MemoryObjectStore(MemoryBucket())
+        homes = Homes(self.records, Stamps(self.records, objects, runtime))
+        self.peers = Peers(runtime, self.records, homes, dialer, lambda _: self._answer("here"))
 
     async def _answer(self, name):
         if name != self.leader:

@@ -25,7 +25,7 @@ from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.txn.records import in_parts
-from woodpecker.streaming.metadata.homes import find_homes
+from woodpecker.streaming.metadata.homes import Homes
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import (
@@ -43,21 +43,22 @@ _TO_COMMIT = (Action.READ, Action.WRITE, Action.CONFIGURE)
 class GroupRequests:
     """Answers a copier's requests about groups for the leaders of one node."""
 
-    def __init__(self) -> None:
-        self._homes = 0
+    def __init__(self, homes: Homes) -> None:
+        self._homes = homes
 
     async def answer(
         self, leader: PchannelLeader, request: CommitMirrored | ListCopiedGroups
     ) -> MirroredGroup | CopiedGroups:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
-        self._homes = self._homes or await find_homes(leader.context.records)
-        if not self._homes:
+        if not (homes := await self._homes.find()):
             raise Refused(Refusal(kind=ErrorCode.LATER, message="the logs are being created"))
         if isinstance(request, ListCopiedGroups):
-            return await self._list(leader, request)
-        return await self._commit(leader, request)
+            return await self._list(leader, request, homes)
+        return await self._commit(leader, request, homes)
 
-    async def _list(self, leader: PchannelLeader, request: ListCopiedGroups) -> CopiedGroups:
+    async def _list(
+        self, leader: PchannelLeader, request: ListCopiedGroups, homes: int
+    ) -> CopiedGroups:
         fold, groups = leader.sequencer.fold, []
         asked = {one.vcid for one in request.partitions if await _topic_of(leader, one)}
         for name in fold.groups:
@@ -66,14 +67,16 @@ class GroupRequests:
                     leader.context.authorizer.check(Action.SEE_GROUP, name)
                     groups.append(CopiedGroup(name=name, vcids=sorted(vcids)))
         await _confirm(leader)
-        return CopiedGroups(homes=self._homes, groups=groups)
+        return CopiedGroups(homes=homes, groups=groups)
 
-    async def _commit(self, leader: PchannelLeader, request: CommitMirrored) -> MirroredGroup:
+    async def _commit(
+        self, leader: PchannelLeader, request: CommitMirrored, homes: int
+    ) -> MirroredGroup:
         fold, name = leader.sequencer.fold, request.group
         commits = any(map(_is_change, request.offsets))
         leader.context.authorizer.check(Action.USE_GROUP if commits else Action.SEE_GROUP, name)
-        if leader.name != f"p{home_of(name, self._homes)}":
-            return MirroredGroup(homes=self._homes)
+        if leader.name != f"p{home_of(name, homes)}":
+            return MirroredGroup(homes=homes)
         if commits:
             # The copy of the catalog may not know yet that a topic was promoted.
             await leader.context.catalog.sync()
@@ -97,7 +100,7 @@ class GroupRequests:
         ]
         # A user who names no topic of theirs must not learn which groups exist.
         reply = MirroredGroup(
-            homes=self._homes,
+            homes=homes,
             has_moved=bool(topics) and has_moved(fold, name),
             is_followed=not topics or is_followed(fold, name),
             offsets=offsets,

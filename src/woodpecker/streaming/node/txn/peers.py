@@ -10,9 +10,10 @@ from typing import Any, TypeVar
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
+from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.metadata.homes import Homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Request
@@ -38,6 +39,7 @@ class Peers:
         self,
         runtime: Runtime,
         records: StreamRecords,
+        homes: Homes,
         dialer: Dialer | None,
         answer_here: Callable[[Any], Awaitable[Any]],
     ) -> None:
@@ -45,7 +47,7 @@ class Peers:
         self._records = records
         self._dialer = dialer
         self._answer_here = answer_here
-        self._homes = 0
+        self._homes = homes
         self._addresses: dict[str, str] = {}
         self._loaded_ms: dict[str, float] = {}
         self._loading = defaultdict[str, asyncio.Lock](asyncio.Lock)
@@ -55,15 +57,13 @@ class Peers:
 
         Raises: Refused: UNAVAILABLE.
         """
-        if not self._homes:
-            try:
-                counters = (await self._records.load(COUNTERS)).record
-            except WoodpeckerError as error:
-                raise _unavailable(str(error)) from error
-            if counters is None or not counters.homes:
-                raise _unavailable("no member has served Kafka's clients yet")
-            self._homes = counters.homes
-        return f"p{home_of(name, self._homes)}"
+        try:
+            count = await self._homes.find()
+        except WoodpeckerError as error:
+            raise _unavailable(str(error)) from error
+        if not count:
+            raise _unavailable("the logs are being created or repaired")
+        return f"p{home_of(name, count)}"
 
     async def ask(self, pchannel: str, request: Request[Reply]) -> Reply:
         """Ask the pchannel's leader until it answers. The caller limits the time.

@@ -10,6 +10,8 @@ from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.records import Participant
+from woodpecker.streaming.metadata.homes import Homes
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
@@ -42,10 +44,11 @@ class NodeTransactions:
         self,
         runtime: Runtime,
         records: StreamRecords,
+        stamps: Stamps,
         dialer: Dialer | None,
         leader_of: Callable[[str], PchannelLeader],
     ) -> None:
-        self.peers = Peers(runtime, records, dialer, self.answer)
+        self.peers = Peers(runtime, records, Homes(records, stamps), dialer, self.answer)
         self._runtime = runtime
         self._leader_of = leader_of
         self._led: dict[str, TxnCoordinator] = {}
