@@ -11,6 +11,8 @@ from tests.unit.streaming.replicas.kit import database, send, served
 
 import woodpecker as wp
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node import unary_requests
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
@@ -85,6 +87,59 @@ async def test_a_repeat_that_dies_after_taking_the_key_does_not_free_it(monkeypa
             await db.client.broadcast(["rows", "other"], b"x", key="k")
             assert await copies(db.client, "rows") == [1, 1]
             assert await copies(db.client, "other") == [1]
+
+
+async def back_up_amid(here, rows, late, *broadcasts):
+    """Back up while the partitions ``late`` refuse these broadcasts, and then finish them."""
+    real, vcids = unary_requests._append_broadcasts, {rows.partition(one).vcid for one in late}
+
+    async def append(leader, request):
+        if request.vcid in vcids:
+            raise Refused(Refusal(kind=ErrorCode.LATER, message="not now"))
+        return await real(leader, request)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(unary_requests, "_append_broadcasts", append)
+        sending = []
+        for one in broadcasts:
+            sending.append(asyncio.ensure_future(one))
+            await asyncio.sleep(1)
+        await here.back_up()
+    await asyncio.gather(*sending)
+
+
+@pytest.mark.parametrize("barrier", [False, True])
+@pytest.mark.parametrize("late", [(0,), (1, 2), (0, 1, 2)])
+@on_virtual_time
+async def test_a_restored_channel_has_a_broadcast_in_all_partitions_or_in_none(barrier, late):
+    def broadcast(key):
+        options = {"key": key, "type": "t", "properties": {"p": b"q"}, "barrier": barrier}
+        return client.broadcast(["rows"], key.encode(), **options)
+
+    async with serving() as (here, service):
+        client = service.native
+        rows = await client.create_channel("rows", partitions=3)
+        await broadcast("a")
+        await back_up_amid(here, rows, late, broadcast("b"), broadcast("c"))
+        await client.delete_channel("rows")
+        restored_count = 1 if len(late) == 3 else 3
+        assert (await bring_back(here, service, "rows"))["rows"].messages == 3 * restored_count
+        assert await copies(client, "rows") == [restored_count] * 3
+        assert await bring_back(here, service, "rows") == {"rows": None}
+        for key in "abcd":
+            await broadcast(key)
+        rows, applied = await client.open_channel("rows"), []
+        for number in range(3):
+            found = [one async for one in rows.partition(number).consume(end="tail")]
+            assert [(one.offset, one.payload, one.broadcast.key) for one in found] == [
+                (offset, key.encode(), key) for offset, key in enumerate("abcd")
+            ]
+            assert {(one.type, one.properties["p"]) for one in found} == {("t", b"q")}
+            assert [one.tick for one in found] == sorted({one.tick for one in found})
+            rest = rows.partition(number).consume(found[2].position, end="tail")
+            assert [one.payload async for one in rest] == [b"c", b"d"]
+        async with rows.replica(applied.extend):
+            assert len(applied) == (4 if barrier else 12)
 
 
 @pytest.mark.deep

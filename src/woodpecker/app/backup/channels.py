@@ -6,13 +6,13 @@ that log, so the topic appears whole or not at all [C245].
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
 from woodpecker.app.backup import comparing
-from woodpecker.app.backup.extracting import BackedUpService
+from woodpecker.app.backup.extracting import BackedUpService, copy_entry
 from woodpecker.app.backup.new_log import SETTINGS, ArchiveWriter, new_log
 from woodpecker.app.backup.problems import Losses
 from woodpecker.client.client import Client
@@ -31,6 +31,7 @@ from woodpecker.streaming.core.backup import extracting as rules
 from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
 from woodpecker.streaming.core.backup.expiry import AgeLimits, span_of
 from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import default_retention
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
@@ -93,6 +94,7 @@ class ChannelRestore:
         self._what = f"restore channel {new_name!r}"
         self._losses = losses
         self._sources: list[Fold] = []  # the fold of each partition's log
+        self._missing: list[tuple[int, BroadcastCopy]] = []  # with the vcids in the backup
 
     async def run(self, ages: AgeLimits) -> RestoredChannel | None:
         """Restore the topic, or return None if an earlier run has and its messages are the same.
@@ -188,6 +190,8 @@ class ChannelRestore:
                 raise NotFound(
                     f"channel {one.name!r} was deleted during the backup: use an older one"
                 )
+        folds = {one.vcid: fold for one, fold in zip(self._partitions, self._sources, strict=True)}
+        self._missing = rules.missing_copies(self._backup.unfinished_broadcasts(), folds)
 
     async def _is_there(self, wanted: VchannelRecord, ages: AgeLimits) -> bool:
         """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
@@ -235,9 +239,10 @@ class ChannelRestore:
             source.offsets.get(one.vcid)
             for one, source in zip(self._partitions, self._sources, strict=True)
         ]
+        added = Counter(vcid for vcid, _ in self._missing)
         if len(states) != len(ends) or any(
-            end is not None and (state.end != end.next or state.start > end.start)
-            for state, end in zip(states, ends, strict=True)
+            end is not None and (state.end != end.next + added[one.vcid] or state.start > end.start)
+            for one, state, end in zip(self._partitions, states, ends, strict=True)
         ):
             return "has been written to or trimmed since it was restored"
         fold, (homes, decided) = self._first_fold(wanted, found.vcid), await self._homes()
@@ -318,7 +323,8 @@ class ChannelRestore:
 
     def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
         """Return the fold of the new log, still without messages."""
-        fold, left_out = rules.fold_after(self._sources, PARTIAL_RESTORES), self._left_out()
+        fold = rules.fold_after(self._sources, PARTIAL_RESTORES, len(self._missing))
+        left_out = self._left_out()
         for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
             rules.add_partition(
                 fold, topic, first + index, index, source, old.vcid, without=left_out
@@ -352,6 +358,15 @@ class ChannelRestore:
             async with aclosing(rest.entries()) as entries:
                 async for old, entry in entries:
                     await writer.add_entry(new[old], entry, sizes[old])
+            added = Counter[int]()
+            # They take the last seqs and ticks before the new log.
+            for back, (old, copy) in enumerate(self._missing, -len(self._missing)):
+                if old in new:
+                    offset = source.offsets[old].next + added[old]
+                    seq, tick = fold.next_seq + back, fold.last_tick + 1 + back
+                    entry = copy_entry(copy, offset=offset, seq=seq, tick=tick, term=fold.term)
+                    await writer.add_entry(new[old], entry, sizes[old])
+                    added[old] += 1
             await writer.flush()
             for old, vcid in new.items():
                 rules.add_messages(
@@ -363,6 +378,7 @@ class ChannelRestore:
                     writer.objects,
                     begin=rest.begin,
                     end=rest.offsets[old],
+                    added=added[old],
                 )
 
     async def _restore_groups(

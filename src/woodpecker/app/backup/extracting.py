@@ -24,9 +24,10 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.forks import decode_fork
-from woodpecker.streaming.codec.slices import Entry, decode_block
+from woodpecker.streaming.codec.slices import PLAIN, Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import read_low
@@ -34,11 +35,19 @@ from woodpecker.streaming.core.backup.extracting import Txn, is_committed
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.backup.restoring import subscription_within
 from woodpecker.streaming.core.batch_meta import AbortTxn, Data, TxnRecords
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import BackwardCount, delivered
-from woodpecker.streaming.core.records import Counters, Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.records import (
+    BroadcastRecord,
+    Counters,
+    Life,
+    VchannelRecord,
+    partition_name,
+)
 from woodpecker.streaming.core.splits.layout import ancestry, holders_of, log_of
 from woodpecker.streaming.core.subscriptions.records import SetSubscription, record_of
+from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.archive.checked_blocks import (
     DamagedOffsets,
     Kept,
@@ -47,7 +56,7 @@ from woodpecker.streaming.node.archive.checked_blocks import (
     read_blocks,
 )
 from woodpecker.streaming.node.archive.copying import entry_of, transaction_entry
-from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.log_batch import LogBatch, size_of
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep import forks
 
@@ -162,6 +171,12 @@ class BackedUpService:
                 _add_cursors(fold, log)
             self._folds[pchannel] = fold
         return self._folds[pchannel]
+
+    def unfinished_broadcasts(self) -> list[BroadcastRecord]:
+        """Return the broadcasts that were under way."""
+        records = self.contents.records
+        numbers = (one_of(records, codec.COUNTERS) or Counters()).unfinished
+        return [found for one in numbers if (found := one_of(records, codec.broadcast(one)))]
 
     async def history(self, pchannel: str) -> History:
         """Return the forks of a pchannel's copy. Raises: Corrupt."""
@@ -317,6 +332,16 @@ class Rest:
             async with aclosing(log.batches(begin, min(end, until))) as batches:
                 async for batch in batches:
                     yield batch
+
+
+def copy_entry(copy: BroadcastCopy, *, offset: int, seq: int, tick: int, term: int) -> Entry:
+    """Return the entry of a broadcast's copy that the backup lacks [C249]."""
+    properties = with_origin(copy.properties, copy.origin, offset)
+    size_bytes = size_of(Messages(payloads=(copy.payload,), properties=(properties,)))
+    return Entry(
+        PLAIN, offset, 1, 1, seq, tick, seq, term, tick // 1000, size_bytes, (copy.payload,),
+        properties=(properties,), types=(copy.type,) if copy.type else (),
+    )  # fmt: skip
 
 
 def _add_cursors(fold: Fold, log: StoredLog) -> None:

@@ -8,11 +8,14 @@ starts it, and ``add_partition`` and ``add_messages`` fill in each partition. In
 [C248] All messages of such a channel are in slices, with the offsets, positions and times that they
 had. The new log begins after the last seq of every log that they came from, so the positions of
 subscriptions stay valid. Only committed messages are copied.
+
+[C249] A broadcast that had reached only some partitions is added at the end of the others. No
+coordinator would finish it, and a replica cannot pass a barrier that lacks a copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from msgspec import structs
@@ -20,14 +23,16 @@ from msgspec import structs
 from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Slice
 from woodpecker.streaming.core.archive.search import log_begins
 from woodpecker.streaming.core.batch_meta import TxnRecords
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
+from woodpecker.streaming.core.channels import broadcasts as broadcast_rules
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold, Vchannel
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
-from woodpecker.streaming.core.offsets import COUNTING, Offsets
-from woodpecker.streaming.core.records import VchannelRecord, partition_name
+from woodpecker.streaming.core.offsets import COUNTING, Offsets, counted
+from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.transactional_ids import Phase
 
@@ -73,6 +78,25 @@ def offsets_of_groups(
             yield name, found
 
 
+def missing_copies(
+    broadcasts: Iterable[BroadcastRecord], sources: Mapping[int, Fold]
+) -> list[tuple[int, BroadcastCopy]]:
+    """Return the vcids and copies to add, in their order, given the fold of each partition [C249]."""
+    missing: list[tuple[int, BroadcastCopy]] = []
+    for record in sorted(broadcasts, key=lambda one: one.id):
+        lacking = [
+            (vcid, copy)
+            for (_, vcid), copy in broadcast_rules.copies_of(record).items()
+            if vcid in sources
+            and record.id >= sources[vcid].broadcasts.broadcast_floor
+            and (record.id, vcid) not in sources[vcid].broadcasts
+        ]
+        # One that has reached no partition stays out, so that a repeat of its key sends it [C890].
+        if len(lacking) < sum(vcid in sources for _, vcid in record.targets):
+            missing += lacking
+    return missing
+
+
 def empty_fold(*, seq: int, tick: int, term: int, level: int) -> Fold:
     """Return the fold of a log without channels, which was closed just before ``seq``."""
     fold = Fold(
@@ -93,11 +117,15 @@ def add_empty(fold: Fold, vcid: int, name: str, age_s: int | None) -> None:
         fold.offsets[vcid] = Offsets()
 
 
-def fold_after(sources: Sequence[Fold], level: int) -> Fold:
-    """Return the empty fold of a log that continues all of these [C248]."""
+def fold_after(sources: Sequence[Fold], level: int, added: int = 0) -> Fold:
+    """Return the empty fold of a log that continues all of these [C248].
+
+    Args:
+        added: how many seqs and ticks to leave free for missing copies.
+    """
     return empty_fold(
-        seq=max(one.next_seq for one in sources) + 1,
-        tick=max(max(one.last_tick, one.limit) for one in sources),
+        seq=max(one.next_seq for one in sources) + 1 + added,
+        tick=max(max(one.last_tick, one.limit) for one in sources) + added,
         term=max(one.term for one in sources),
         level=level,
     )
@@ -144,14 +172,18 @@ def add_messages(
     *,
     begin: int,
     end: int,
+    added: int = 0,
 ) -> None:
     """Give a partition its messages, all of which are in these slices.
 
     Args:
         begin: the seq from which its log was read.
         end: its next offset, for a log that does not count them.
+        added: how many missing copies follow the messages of the backup.
     """
     offsets, seq = source.offsets.get(old, Offsets(next=end)), fold.next_seq
+    if added:
+        offsets = counted(offsets, added, fold.last_tick // 1000)
     if log_begins(source, old, source.next_seq) < begin:
         # Without an archive, a channel begins where its log does [C57].
         fold.vchannels.trim(vcid, begin)
