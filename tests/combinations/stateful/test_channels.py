@@ -254,7 +254,8 @@ def test_a_slowed_channel_keeps_its_state_through_changes(monkeypatch):
     monkeypatch.setattr(slowing, "step", lambda *_: slowing.Slowing(limit_bytes_s=500))
     monkeypatch.setattr(slowing, "QUIET_BYTES_S", 1)
     monkeypatch.setattr(quotas, "slowed", delayed := Mock(wraps=slowing.slowed))
-    load = "Send(count=6); Wait(seconds=1); Send(count=6); Produce(); KafkaTransaction(); Send()"
+    bursts = "Send(count=6); Wait(seconds=1); " * 2
+    load = f"{bursts}Send(count=6); Produce(); KafkaTransaction(); Send()"
     changes = ("AddPartition()", "DeleteRecords()", "Split()", "ScaleIn()", "Restore()")
     steps = "".join(f"{load}; {change}; " for change in changes)
     start = "Setup(members=2, eager_archive=True)"
