@@ -213,7 +213,10 @@ def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
         assert all(f.is_sound for f in found)
         is_gone = not any(data[first:last])
         is_whole = got == built.records
-        assert bool(ending.scars) == (not is_gone and not is_whole)
+        # If a lost sector begins between records of the last unit, it looks like the padding.
+        cut = last if is_whole else built.records[len(got)][2]
+        looks_shorter = cut > last - UNIT_BYTES and (is_whole or cut in lost)
+        assert bool(ending.scars) == (not is_gone and not looks_shorter)
         assert ending.next_record == FIRST + len(got)
 
 

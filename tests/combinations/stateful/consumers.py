@@ -40,7 +40,7 @@ class Consumer:
             return entry
         require(not is_repeat, f"{self.name} gets a message twice", row)
         # A queue may have read a message ahead before compaction removed it.
-        is_due = entry in subscription.unread(partition) or entry.removed_by == "compaction"
+        is_due = subscription.may_get(partition, entry) or entry.removed_by == "compaction"
         cause = f"after {entry.removed_by}" if entry.removed_by else "that is not for it"
         require(is_due, f"{self.name} gets a message {cause}", row)
         missing = (one for one in self._missing() if one.partition == row.partition)

@@ -152,6 +152,13 @@ class Subscription:
         found = partition.readable(self.begins.get(partition.number, 0))
         return [one for one in found if self.key in (None, one.key) and one not in self.acked]
 
+    def may_get(self, partition, entry):
+        """It need not wait for a transaction whose open messages all lie before its start."""
+        begin = self.begins.get(partition.number, 0)
+        before = partition.entries[begin : entry.offset + 1]
+        is_free = entry in before and all(one.state != OPEN for one in before)
+        return is_free and entry.is_kept and self.key in (None, entry.key)
+
     def first_needed(self, partition):
         needed = (one.offset for one in self.unread(partition) if one.must_be_kept)
         return next(needed, partition.stable_end)
