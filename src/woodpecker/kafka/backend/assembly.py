@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import functools
+import math
 from contextlib import AsyncExitStack
 
 from woodpecker.kafka.backend.administration import ClusterAdministration
+from woodpecker.kafka.backend.brokers import FRESH_MS
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -65,12 +67,28 @@ def start_backend(
         report_producers=node.report_producers,
         since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,
         wait_for_leaders=FirstLeaders(env.routing, env.runtime, node.node, node.incarnation).wait,
-        has_stepped_aside=functools.partial(_has_stepped_aside, node),
+        has_stepped_aside=_SteppingAside(node),
         settings=settings,
     )
 
 
-def _has_stepped_aside(node: StreamingNode) -> bool:
+class _SteppingAside:
+    """Says whether to turn clients away. That lasts until the others list this member again [C355]."""
+
+    def __init__(self, node: StreamingNode) -> None:
+        self._node = node
+        self._until_ms = -math.inf  # infinite while the member is known to be unfit
+
+    def __call__(self) -> bool:
+        now_ms = self._node.runtime.monotonic_ms()
+        if _is_unfit(self._node):
+            self._until_ms = math.inf
+        else:
+            self._until_ms = min(self._until_ms, now_ms + FRESH_MS)
+        return now_ms < self._until_ms
+
+
+def _is_unfit(node: StreamingNode) -> bool:
     if not node.health_problem:
         return False
     leaders = [owner.serving for owner in node.owners.values() if owner.serving is not None]
