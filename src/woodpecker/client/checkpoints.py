@@ -7,7 +7,7 @@ from dataclasses import replace
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.environment import Environment
 from woodpecker.client.sealed_objects import read_register
-from woodpecker.client.uploaded import any_copy
+from woodpecker.client.stores import any_copy
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register

@@ -20,7 +20,7 @@ from woodpecker.client.kept import on_kept
 from woodpecker.client.large_objects import Checker, in_parts, is_large
 from woodpecker.client.objects import LogObjects
 from woodpecker.client.reader_start import find_acknowledged_tail
-from woodpecker.client.uploaded import any_copy
+from woodpecker.client.stores import any_copy
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer

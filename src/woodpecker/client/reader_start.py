@@ -6,7 +6,7 @@ import logging
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
-from woodpecker.client.uploaded import any_copy
+from woodpecker.client.stores import any_copy
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable

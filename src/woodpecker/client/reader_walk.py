@@ -13,7 +13,7 @@ from woodpecker.client.kept import current_manifest
 from woodpecker.client.reader_start import Range, resolve_range
 from woodpecker.client.reader_wait import TailWait
 from woodpecker.client.retry_budget import PATIENCE_MS, Patience, RetryBudget, Stall, Waiting
-from woodpecker.client.uploaded import written_ahead
+from woodpecker.client.stores import written_ahead
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Segment

@@ -22,7 +22,7 @@ from woodpecker.client.notes import damaged_notes, possible_moves, rewrite_note
 from woodpecker.client.repair import beyond_repair, check_retained, repair_segment
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.client.snapshot_checks import SnapshotId, verify_snapshots
-from woodpecker.client.uploaded import any_copy
+from woodpecker.client.stores import any_copy
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block
 from woodpecker.core.ids import ZERO_DIGEST, State

@@ -8,7 +8,7 @@ import pytest
 from tests.property.test_quorum_chaos import a_world
 
 from woodpecker.client.checkpoints import register_after
-from woodpecker.client.uploaded import any_copy
+from woodpecker.client.stores import any_copy
 from woodpecker.core.ids import State
 from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
 from woodpecker.segments.quorum.reader import QuorumSource
