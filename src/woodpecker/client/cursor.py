@@ -220,24 +220,25 @@ async def open_cursor(
     check_name(name, "cursor")
     cursors = cursors_of(env)
     stored = await cursors.load(log_id, name)
+    if stored.cursor is not None:
+        return Cursor(env, log, log_id, stored)
+    position = await _start_position(env, log, log_id, start)
     for attempt in range(1, CREATE_TRIES + 1):
-        if stored.cursor is not None:
-            break
-        fresh = records.Cursor(position=await _start_position(env, log, log_id, start))
-        stored = await cursors.change(log_id, name, partial(_create_if_absent, fresh))
+        stored = await cursors.change(log_id, name, partial(_created, position, stored.cursor))
         if not stored.is_written:
-            break  # another client created it first, and does the check below
+            break  # another client wrote it first, and does the check below
         try:
-            await _check_kept(env, log, log_id, name, fresh.position)
+            await _check_kept(env, log, log_id, name, position)
         except NotFound:
             await cursors.restore(log_id, stored, None)
             raise
-        except OutOfRange:
-            await cursors.restore(log_id, stored, None)
+        except OutOfRange as error:
             if start != "earliest" or attempt == CREATE_TRIES:
+                await cursors.restore(log_id, stored, None)
                 raise
-            # The log was trimmed meanwhile, so try again at its new start.
-            stored = await cursors.load(log_id, name)
+            # The log was trimmed meanwhile. The cursor moves to its new start without being removed,
+            # because a delayed first write could otherwise create it again at the old one.
+            position = error.earliest or 0
         else:
             break
     return Cursor(env, log, log_id, stored)
@@ -262,8 +263,12 @@ async def ordinary_cursors(env: Environment, log_id: str) -> list[StoredCursor]:
     return [stored async for stored in found if holders_of(stored.name, stored.cursor) is None]
 
 
-def _create_if_absent(fresh: records.Cursor, found: records.Cursor | None) -> records.Cursor | None:
-    return fresh if found is None else None
+def _created(
+    position: int, overtaken: records.Cursor | None, found: records.Cursor | None
+) -> records.Cursor | None:
+    """Return a new cursor, unless there is one besides the caller's own that a trim has overtaken."""
+    is_free = found is None or (overtaken is not None and found.nonce == overtaken.nonce)
+    return records.Cursor(position=position) if is_free else None
 
 
 async def _start_position(env: Environment, log: str, log_id: str, start: int | str) -> int:

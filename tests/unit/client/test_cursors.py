@@ -109,6 +109,28 @@ async def test_a_cursor_moved_back_below_what_is_kept_stays_where_it_was() -> No
     assert cursor.position == 6
 
 
+async def test_a_delayed_write_cannot_put_a_new_cursor_behind_a_trim(monkeypatch) -> None:
+    _, log = await made()
+    put, remove, first = MemoryMetadata.put, MemoryMetadata.remove, {}
+
+    async def overtaken(self, key, value, *, expect):
+        if key.endswith("/billing") and not first:
+            first[key] = value
+            await log.trim(5)
+            raise OutcomeUnknown("the write is still on its way")
+        return await put(self, key, value, expect=expect)
+
+    async def then_delayed_write(self, key, *, expect):
+        await remove(self, key, expect=expect)
+        if value := first[key]:
+            first[key] = None
+            await put(self, key, value, expect=None)
+
+    monkeypatch.setattr(MemoryMetadata, "put", overtaken)
+    monkeypatch.setattr(MemoryMetadata, "remove", then_delayed_write)
+    assert (await log.cursor("billing", start="earliest")).position == 5
+
+
 async def test_creation_below_a_pending_trim_is_refused_and_leaves_nothing() -> None:
     world, log = await made()
     command = SetTrimPending(log_id=log.log_id, before=8, token="t")
