@@ -115,14 +115,14 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
         for topic in topics:
             await natively(await ports.streaming.open_channel(topic.name))
         # Kafka's offsets exist from level 2 on, so the oldest store is first taken there.
-        await ports.groups._records.change(FEATURES, lambda _: Features(level=2))
+        await ports.groups._homes._records.change(FEATURES, lambda _: Features(level=2))
         before = await everything(ports, topics)
         assert sum(len(messages) for messages, _, _ in before.values()) > 20
         assert not any(o.leader.sequencer.fold.archives for o in node.owners.values() if o.leader)
 
         # A log with only one channel would not be archived.
         await ports.topics.create("neighbour", 2 * len(node.owners), {})
-        await raise_level(ports.groups._records)
+        await raise_level(ports.groups._homes._records)
         async with asyncio.timeout(60):
             copied = [await archive_and_trim(owner.leader) for owner in node.owners.values()]
         assert sum(copied) >= 20

@@ -121,10 +121,11 @@ async def test_a_delayed_write_cannot_put_a_new_cursor_behind_a_trim(monkeypatch
         return await put(self, key, value, expect=expect)
 
     async def then_delayed_write(self, key, *, expect):
-        await remove(self, key, expect=expect)
+        is_removed = await remove(self, key, expect=expect)
         if value := first[key]:
             first[key] = None
             await put(self, key, value, expect=None)
+        return is_removed
 
     monkeypatch.setattr(MemoryMetadata, "put", overtaken)
     monkeypatch.setattr(MemoryMetadata, "remove", then_delayed_write)
