@@ -271,7 +271,7 @@ def test_a_pod_finds_its_secret_as_with_a_released_chart(commit, secret, file, t
         assert variables_of(chart, secret)["WOODPECKER_SECRET_FILE"] == file
 
 
-@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13", "c91a35ef", "b1a14c03"])
+@pytest.mark.parametrize("commit", ["e1953cc0", "06ecce13", "c91a35ef", "b1a14c03", "a67b9443"])
 def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(commit, tmp_path):
     old = released_chart(commit, tmp_path / "old")
     # With --reuse-values, the old defaults replace the new ones.
@@ -292,7 +292,8 @@ def test_a_released_chart_upgrades_with_its_own_values_and_keeps_what_is_fixed(c
     assert set(now["args"]) == {*was["args"], "--host=0.0.0.0"}
     assert all(was[key] == now[key] for key in ("resources", "securityContext"))
     # The first source holds the defaults, which came with 0.5.0.
-    assert was["envFrom"] == (now["envFrom"] if commit == "b1a14c03" else now["envFrom"][1:])
+    lacks_defaults = commit in ("e1953cc0", "06ecce13", "c91a35ef")
+    assert was["envFrom"] == (now["envFrom"][1:] if lacks_defaults else now["envFrom"])
     # A pinned older image would refuse a setting that it does not know.
     added = variables_of(CHART, {}).keys() - variables_of(old, {}).keys()
     assert {name for name in added if name.startswith("WOODPECKER_")} <= {"WOODPECKER_SECRET_FILE"}

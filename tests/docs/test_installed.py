@@ -19,6 +19,7 @@ VERSIONS = {
     "06ecce13": "0.3.0",
     "c91a35ef": "0.4.0",
     "b1a14c03": "0.5.0",
+    "a67b9443": "0.6.0",
 }
 
 
@@ -39,6 +40,8 @@ def git_url(revision):
         ("wheel", "c91a35ef"),
         ("git", "b1a14c03"),
         ("wheel", "b1a14c03"),
+        ("git", "a67b9443"),
+        ("wheel", "a67b9443"),
     ],
 )
 def test_the_installed_package(form, release, seaweed, shell):

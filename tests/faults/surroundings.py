@@ -20,6 +20,7 @@ RELEASES = {
     "06ecce13": 8,
     "c91a35ef": 9,
     "b1a14c03": 9,
+    "a67b9443": 10,
 }
 *_, NEWEST = RELEASES
 # Even a short run compacts, but the background work is too rare to reveal a fault to a member.

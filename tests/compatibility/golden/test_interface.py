@@ -23,6 +23,7 @@ RECORDS = {
     "06ecce13": "interface-06ecce13.json",  # 0.3.0
     "c91a35ef": "interface-c91a35ef.json",  # 0.4.0
     "b1a14c03": "interface-b1a14c03.json",  # 0.5.0
+    "a67b9443": "interface-a67b9443.json",  # 0.6.0
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 

@@ -68,7 +68,8 @@ async def rolling_upgrade(run):
     mixed = Backup(run, cluster, load, "mixed-backup")
     caveat = await mixed.take_amid_writes()
     assert ("not one moment" in caveat) == (level < CUTS), caveat
-    assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
+    if level < LEVEL:
+        assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
     await roll(run, others)
     if level < LEVEL:
         standby = await start_released_standby(run, cluster)

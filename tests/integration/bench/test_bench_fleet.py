@@ -71,9 +71,10 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
 @pytest.mark.slow
 @needs_go
 @pytest.mark.parametrize("mode", ["object", "quorum"])
-def test_every_message_is_right_after_a_rolling_upgrade(mode, tmp_path):
+@pytest.mark.parametrize("release", ["b1a14c03", NEWEST])
+def test_every_message_is_right_after_a_rolling_upgrade(release, mode, tmp_path):
     fleet = "--producers 100 --rate 500 --partitions 24 --idle 200 --life 30 --servers 3 --tls"
-    upgrade = f"--release {NEWEST} --upgrade --mode {mode} --kill-at 10 --seconds 120"
+    upgrade = f"--release {release} --upgrade --mode {mode} --kill-at 10 --seconds 120"
     _, whole = run_with_real_clients(f"failover {fleet} {upgrade}", tmp_path)
     assert (whole["failed"], whole["unacked"]) == (0, 0)
 

@@ -56,6 +56,11 @@ RELEASES["c91a35ef"] = [
     one.replace("iceberg/", "integration/iceberg/") for one in RELEASES["06ecce13"]
 ]
 RELEASES["b1a14c03"] = RELEASES["c91a35ef"]
+RELEASES["a67b9443"] = [
+    *RELEASES["b1a14c03"],
+    "docs/test_channel_replicas.py",
+    "docs/test_vector_store.py",
+]
 
 
 @pytest.mark.slow
@@ -70,7 +75,7 @@ def test_the_examples_of_an_earlier_manual(release, tmp_path):
     strict.write_bytes(strict.read_bytes().replace(b"found.keys() == {", b"found.keys() >= {"))
     # This one forbids warnings, and reading with old metadata now gives one.
     quiet = tree / "tests/docs/test_recovery.py"
-    if release not in ("c91a35ef", "b1a14c03"):
+    if release in ("e1653240", "e1953cc0", "06ecce13"):
         quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
     # No manual shows this line for people, which now names the last seq as `append` does.
     readme = tree / "tests/docs/test_readme.py"
