@@ -1,4 +1,4 @@
-"""Runs this folder's scenarios: the upgrade from the newest release in CI, and all before a release."""
+"""Runs this folder's scenarios: two rolling upgrades in CI, and all before a release."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from tests.tiers import in_ci
 pytestmark = pytest.mark.timeout(900)
 
 ROLLING = [f"rolling-upgrade --release {release}" for release in RELEASES]
+# An upgrade from the newest release may raise no feature level, so CI also takes the one before.
+IN_CI = ROLLING[-2:]
 OTHERS = [
     "upgrade-with-spares",
     "upgrade-uneven",
@@ -21,7 +23,7 @@ OTHERS = [
 ]
 
 
-@pytest.mark.parametrize("line", in_ci(ROLLING[-1:], ROLLING + OTHERS))
+@pytest.mark.parametrize("line", in_ci(IN_CI, ROLLING + OTHERS))
 def test_an_upgrade_loses_nothing(line, tmp_path):
     assert play(line, tmp_path).is_good
 
