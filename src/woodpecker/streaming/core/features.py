@@ -19,6 +19,7 @@
 9      slices of the archive are joined up to a gigabyte; partial archives
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
+11     a channel records each growth, and each partition where it was cut
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -37,7 +38,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 10  # what this version knows
+FIRST, LEVEL = 1, 11  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
