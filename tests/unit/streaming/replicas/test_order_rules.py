@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from woodpecker.streaming.core.read import replica_order as rules
@@ -103,3 +105,15 @@ A, B = {b"a"}, {b"b"}
 )
 def test_which_partition_goes_on_and_how_far(fronts, turn):
     assert rules.next_in_order(dict(enumerate(fronts))) == turn
+
+
+def test_sorted_fronts_decide_as_a_look_at_all_fronts_does():
+    chance, kept, fronts = random.Random(0), rules.Fronts(), {}
+    for _ in range(3_000):
+        number, first = chance.randrange(5), chance.randrange(6)
+        keys = chance.choice([None, {b"a"}, {b"b"}, {b"%d" % number}])
+        waiting = rules.Front(first, first + chance.randrange(4), keys)
+        fronts[number] = chance.choice([None, rules.Front(first + 2), waiting, waiting])
+        kept.put(number, fronts[number])
+        running = {at: one for at, one in fronts.items() if one is not None}
+        assert kept.next_in_order() == rules.next_in_order(running)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sys
 
 import pytest
 from tests.unit.streaming.replicas.scripted_kit import Channel, Leader
@@ -115,6 +116,37 @@ async def test_a_merge_asks_only_the_late_partitions_for_their_ticks_and_only_wh
         late.questions = 0
         await channel.applied(2)
         assert [one.questions for one in channel.leaders] == [0, 0, 0]
+
+
+async def calls_of_a_merge(count, writers):
+    """Count the function calls for some writes, after which each leader reports on its own."""
+    calls = 0
+
+    def note(*_):
+        nonlocal calls
+        calls += 1
+
+    async with Channel(count, is_grown=True).followed() as channel:
+        await channel.applied()
+        before = sys.getprofile()
+        sys.setprofile(note)
+        try:
+            for at, leader in enumerate(channel.leaders[:writers]):
+                leader.write(10 + at, "a")
+            for leader in channel.leaders:
+                leader.report(1_000)
+                await asyncio.sleep(0)
+            applied = await channel.applied()
+        finally:
+            sys.setprofile(before)
+    assert applied == ["a"] * min(writers, count)
+    return calls
+
+
+@pytest.mark.parametrize("writers", [0, 1, 200], ids=["idle", "one writes", "all write"])
+@on_virtual_time
+async def test_the_cost_of_a_merge_is_linear_in_the_partitions(writers):
+    assert await calls_of_a_merge(200, writers) < 12 * await calls_of_a_merge(20, writers)
 
 
 @pytest.mark.parametrize(("count", "cost_bytes"), [(LIST_MESSAGES // 4, 1), (1, LIST_BYTES // 4)])

@@ -24,7 +24,7 @@ from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.read import replica_order
-from woodpecker.streaming.core.read.replica_order import Barrier, Front
+from woodpecker.streaming.core.read.replica_order import Barrier, Front, Fronts
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
@@ -175,6 +175,7 @@ class OrderedReader:
         self._parts: list[_Partition] = []
         self._turns = Turns()
         self._stopped: dict[int, Barrier] = {}
+        self._fronts = Fronts()  # empty unless it merges
         self._awaited_tick: int | None = None  # the merge waits to hear of all partitions up to it
         self._hurrying: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None
@@ -239,6 +240,7 @@ class OrderedReader:
         if part.end is None:
             part.fill()
             tell_partition(part.messages, number, self._layout.first_number)
+            self._note_front(number)
         if part.end is None:
             # Only the leader knows that nothing lies between the last message and a read point.
             if place < part.wanted and place != part.hurried_at:
@@ -262,11 +264,13 @@ class OrderedReader:
                 return self._stop_at_barrier(number)
             count = at
         if count < len(messages):
+            step = Step(messages[:count], {number: messages[count].position})
             part.messages = messages[count:]
-            return Step(messages[:count], {number: messages[count].position})
-        assert part.end is not None
-        step = Step(messages, {number: part.end})
-        part.messages, part.end = [], None
+        else:
+            assert part.end is not None
+            step = Step(messages, {number: part.end})
+            part.messages, part.end = [], None
+        self._note_front(number)
         return step
 
     def fail(self, error: WoodpeckerError) -> None:
@@ -298,6 +302,7 @@ class OrderedReader:
             )
             deliveries.consumer.on_change = partial(self._turns.wake, number)
             self._parts.append(_Partition(info, deliveries))
+            self._note_front(number)
 
     async def _confirm(self) -> None:
         """Ask for added partitions, until no waiting message has arrived after the last question."""
@@ -316,11 +321,12 @@ class OrderedReader:
                 if part.messages:
                     self._turns.wake(number)
 
-    def _fronts(self) -> dict[int, Front]:
-        return {at: one.front for at, one in enumerate(self._parts) if at not in self._stopped}
+    def _note_front(self, number: int) -> None:
+        if self._merges:
+            self._fronts.put(number, None if number in self._stopped else self._parts[number].front)
 
     def _take_in_order(self) -> Step | None:
-        if not self._merges or (turn := replica_order.next_in_order(self._fronts())) is None:
+        if not self._merges or (turn := self._fronts.next_in_order()) is None:
             return None
         number, below_tick = turn
         if (part := self._parts[number]).is_unconfirmed:
@@ -330,8 +336,7 @@ class OrderedReader:
 
     def _hurry(self) -> None:
         """Ask for tick signals while the merge waits, because they come only five times a second."""
-        fronts = self._fronts().values() if self._merges else ()
-        tick = min((one.last for one in fronts if one.last is not None), default=None)
+        tick = self._fronts.awaited_tick
         if tick != self._awaited_tick or (self._hurrying is not None and self._hurrying.done()):
             self._awaited_tick = tick
             if self._hurrying is not None:
@@ -357,6 +362,7 @@ class OrderedReader:
             return Step([], self._pass_barrier([number]))
         barrier = Barrier(origin.id, origin.partitions if self._layout.is_whole else (number,))
         self._stopped[number] = barrier
+        self._note_front(number)
         if replica_order.is_complete(barrier, self._stopped):
             first = self._parts[barrier.partitions[0]].messages[0]
             return Step([first], self._pass_barrier(barrier.partitions))
@@ -365,10 +371,12 @@ class OrderedReader:
         return Step([], {number: message.position})
 
     def _pass_barrier(self, numbers: Sequence[int]) -> dict[int, Position]:
+        moves = {number: self._parts[number].messages.pop(0).position.after() for number in numbers}
         for number in numbers:
             self._stopped.pop(number, None)
+            self._note_front(number)
             self._turns.wake(number)
-        return {number: self._parts[number].messages.pop(0).position.after() for number in numbers}
+        return moves
 
     async def _watch_barriers(self) -> None:
         checks: dict[Barrier, int] = {}

@@ -15,6 +15,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple
@@ -128,3 +129,49 @@ def next_in_order(
         return number, last + 1
     (_, number), (tick, other), *_ = sorted((one.first, at) for at, one in fronts.items())
     return number, tick + (number < other)
+
+
+class Fronts:
+    """The fronts of the partitions that have not stopped, sorted by their ticks.
+
+    Every partition sends tick signals, so a look at all fronts for each signal would make the cost
+    quadratic in the partitions.
+    """
+
+    def __init__(self) -> None:
+        self._fronts: dict[int, Front] = {}
+        # Each has pairs of a tick and a partition. The first is for those without waiting messages.
+        self._silent: list[tuple[int, int]] = []
+        self._firsts: list[tuple[int, int]] = []
+        self._lasts: list[tuple[int, int]] = []
+
+    def put(self, number: int, front: Front | None) -> None:
+        """Note what a partition has next, or with None that it has stopped."""
+        if (old := self._fronts.pop(number, None)) is not None:
+            for pairs, tick in self._entries(old):
+                del pairs[bisect_left(pairs, (tick, number))]
+        if front is not None:
+            self._fronts[number] = front
+            for pairs, tick in self._entries(front):
+                insort(pairs, (tick, number))
+
+    @property
+    def awaited_tick(self) -> int | None:
+        """The tick up to which all partitions must be heard before any waiting message goes on."""
+        return self._lasts[0][0] if self._lasts else None
+
+    def next_in_order(self) -> tuple[int, int] | None:
+        """Apply ``next_in_order`` to the only fronts that can change its result."""
+        if not self._lasts:
+            return None
+        end = self._lasts[0]
+        if self._silent and self._silent[0] < end:
+            deciding = [end, self._silent[0]]
+        else:
+            deciding = [end, *self._firsts[: bisect_left(self._firsts, end)]]
+        return next_in_order({number: self._fronts[number] for _, number in deciding})
+
+    def _entries(self, front: Front) -> list[tuple[list[tuple[int, int]], int]]:
+        if front.last is None:
+            return [(self._silent, front.first)]
+        return [(self._firsts, front.first), (self._lasts, front.last)]
