@@ -68,7 +68,7 @@ def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
     before = messages()
     shell.moves["s3://backups/wal"] = f"file://{shell.directory}/backups"
     shell.run(BACK_UP)
-    shell.run("woodpecker channel delete orders")
+    shell.run("woodpecker channel delete orders --yes")
     shell.run(
         f"exec 2>&1\n{BRING_BACK}woodpecker restore s3://backups/wal --log audit=audit-monday"
     )

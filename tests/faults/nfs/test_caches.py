@@ -114,7 +114,7 @@ def test_nfs_3_refuses_changes_unless_it_is_mounted_as_the_error_says():
     safe, unsafe = share.machine("lookupcache=positive", version="3"), share.machine(version="3")
     safe.succeed("log", "create", "orders")
     safe.succeed("append", "orders", stdin="one\ntwo\n")
-    for command in ("append orders", "log trim orders --before 1", "log delete orders --yes"):
+    for command in ("append orders", "log trim orders --before 1 --yes", "log delete orders --yes"):
         code, output = unsafe.command(*command.split(), stdin="three\n")
         assert code != 0 and "lookupcache=positive" in output
     assert safe.succeed("read", "orders").split() == ["one", "two"]

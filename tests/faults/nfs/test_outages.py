@@ -21,7 +21,9 @@ def free_kib():
     return int(shell("sync; df -k --output=avail /export").split()[-1])
 
 
-@pytest.mark.parametrize("command", ["log trim orders --before 190", "log delete orders --yes"])
+@pytest.mark.parametrize(
+    "command", ["log trim orders --before 190 --yes", "log delete orders --yes"]
+)
 def test_a_command_frees_space_on_a_full_share(command):
     machine = Share(size="96M").machine()
     client = machine.connect()

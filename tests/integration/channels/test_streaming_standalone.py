@@ -52,7 +52,7 @@ async def test_a_log_that_holds_channels_is_neither_trimmed_nor_deleted_by_hand(
         for name in names:
             for command in (
                 ("log", "delete", name, "--yes"),
-                ("log", "trim", name, "--before", "latest"),
+                ("log", "trim", name, "--before", "latest", "--yes"),
                 ("log", "alter", name, "--retention-age-s", "1h"),
                 ("cursor", "commit", name, "mine", "latest"),
             ):
@@ -66,9 +66,9 @@ async def test_a_log_that_holds_channels_is_neither_trimmed_nor_deleted_by_hand(
         assert await payloads(channel) == [b"paid", b"packed"]
     for command in (
         ("log", "create", "stream.mine"),
-        ("log", "trim", "stream.mine", "--before", "0"),
-        ("log", "delete", "stream.mine"),
-        ("log", "delete", names[0], "--force"),
+        ("log", "trim", "stream.mine", "--before", "0", "--yes"),
+        ("log", "delete", "stream.mine", "--yes"),
+        ("log", "delete", names[0], "--force", "--yes"),
     ):
         await asyncio.to_thread(cli.ok, *command)
 

@@ -139,13 +139,16 @@ def test_a_channel_is_trimmed_and_its_neighbours_keep_theirs(cli, channel) -> No
     assert (held["held_by"], held["messages"], held["behind"]) == ("late", 3, [])
     assert cli.ok("consume", channel).count(b"\n") == 10
 
-    found = cli.json("channel", "trim", channel, *before)
+    assert "add --yes" in cli.fails(3, "channel", "trim", channel, *before)
+    found = cli.json("channel", "trim", channel, *before, "--yes")
     assert (found["messages"], found["bytes"], found["behind"]) == (7, 7, ["late"])
     assert cli.ok("consume", channel) == b"7\n8\n9\n"
     assert cli.ok("consume", f"{channel}-next") == b"kept\n"
-    assert cli.json("channel", "trim", channel, "--before", "0")["messages"] == 0
-    assert cli.json("channel", "trim", channel, "--before", "1h")["messages"] == 0
-    assert "beyond the tail" in cli.fails(12, "channel", "trim", channel, "--before", "999999")
+    assert cli.json("channel", "trim", channel, "--before", "0", "--yes")["messages"] == 0
+    assert cli.json("channel", "trim", channel, "--before", "1h", "--yes")["messages"] == 0
+    assert "beyond the tail" in cli.fails(
+        12, "channel", "trim", channel, "--before", "999999", "--yes"
+    )
 
     assert "trimmed" in cli.fails(12, "subscribe", channel, "late", "--max", "1")
     cli.ok("subscription", "reset", channel, "late", "earliest")
@@ -154,7 +157,7 @@ def test_a_channel_is_trimmed_and_its_neighbours_keep_theirs(cli, channel) -> No
 
 def test_who_has_read_all_goes_on_after_a_trim_of_everything(cli, channel) -> None:
     assert cli.ok("subscribe", channel, "mailer", "--max", "10").count(b"\n") == 10
-    assert cli.json("channel", "trim", channel, "--before", "latest")["behind"] == []
+    assert cli.json("channel", "trim", channel, "--before", "latest", "--yes")["behind"] == []
     assert cli.ok("consume", channel) == b""
     cli.ok("produce", channel, "-m", "new")
     assert cli.ok("subscribe", channel, "mailer", "--max", "1") == b"new\n"
@@ -183,8 +186,8 @@ def test_each_partition_is_trimmed_by_time(cli) -> None:
     cli.ok("channel", "create", "parted", "--partitions", "3")
     for number in range(6):
         cli.ok("produce", "parted", "-m", "old", "--key", str(number))
-    assert "parted:0" in cli.fails(3, "channel", "trim", "parted", "--before", "5")
-    assert cli.json("channel", "trim", "parted", "--before", "latest")["messages"] == 6
+    assert "parted:0" in cli.fails(3, "channel", "trim", "parted", "--before", "5", "--yes")
+    assert cli.json("channel", "trim", "parted", "--before", "latest", "--yes")["messages"] == 6
     assert cli.ok("consume", "parted") == b""
 
 
@@ -214,7 +217,7 @@ def test_a_subscription_that_a_trim_has_passed_in_one_partition(cli, trimmed) ->
     preview = cli.ok("channel", "trim", name, "--before", "latest", "--dry-run").decode()
     assert preview.splitlines()[0].endswith("in partition 0 of 2")
     assert "a second time" in preview
-    cli.ok("channel", "trim", f"{name}:{trimmed}", "--before", "latest")
+    cli.ok("channel", "trim", f"{name}:{trimmed}", "--before", "latest", "--yes")
     cli.ok("produce", f"{name}:{trimmed}", "-m", "kept")
 
     found = cli.json("subscription", "describe", name, "slow")
@@ -251,7 +254,7 @@ def test_a_trim_advises_no_reset_of_a_queue_or_a_redrive(cli, tmp_path) -> None:
     for name, cursor in (("jobs", "q"), ("dead", "redrive@q@jobs")):
         trim = ("channel", "trim", name, "--before", "latest")
         assert cli.json(*trim, "--dry-run")["behind"] == [cursor]
-        for shown in (cli.ok(*trim, "--dry-run").decode(), cli.ok(*trim).decode()):
+        for shown in (cli.ok(*trim, "--dry-run").decode(), cli.ok(*trim, "--yes").decode()):
             assert "reset" not in shown
             assert re.search(f" {cursor} had not .* skips them", shown)
 

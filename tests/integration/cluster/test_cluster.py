@@ -253,7 +253,9 @@ async def test_segments_and_their_replicas_are_shown(cluster) -> None:
         by_node = {replica["node"]: replica for replica in shown["replicas"]}
         assert by_node["node-1"]["last"] == 1 and by_node["node-1"]["lag_blocks"] == 0
         assert by_node["node-3"]["last"] is None and by_node["node-3"]["note"]
-        fenced = json.loads(await asyncio.to_thread(command, *store, "segment", "fence", "orders"))
+        fenced = json.loads(
+            await asyncio.to_thread(command, *store, "segment", "fence", "orders", "--yes")
+        )
         assert fenced == {"name": "orders", "next_seq": 2}
         with pytest.raises(wp.Fenced):
             await writer.append(b"late")

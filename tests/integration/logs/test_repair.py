@@ -85,9 +85,9 @@ def test_every_command_refuses_until_the_repair(store, is_sealed):
         "read orders",
         "log verify orders",
         "log gc",
-        "log trim orders --before 1",
+        "log trim orders --before 1 --yes",
         "log recover orders --accept-loss",
-        "log delete orders",
+        "log delete orders --yes",
         "read later",
         "log create later",
         "repair",
@@ -108,7 +108,7 @@ def test_every_command_refuses_until_the_repair(store, is_sealed):
 
 def test_a_log_that_was_trimmed_away_goes_on_at_its_seq_without_any_metadata(store):
     store.write(b"a", b"b")
-    store.ok("log", "trim", "orders", "--before", "2")
+    store.ok("log", "trim", "orders", "--before", "2", "--yes")
     store.put_back()
     assert "woodpecker repair" in store.fails(3, "log", "create", "orders")
     store.repaired()
@@ -118,7 +118,7 @@ def test_a_log_that_was_trimmed_away_goes_on_at_its_seq_without_any_metadata(sto
 def test_a_log_without_notes_gets_a_name_and_its_missing_start_needs_consent(store):
     store.write(b"a")
     store.write(b"b")
-    store.ok("log", "trim", "orders", "--before", "1")
+    store.ok("log", "trim", "orders", "--before", "1", "--yes")
     store.ok("log", "gc")
     store.write(b"c")
     store.forget_notes()

@@ -77,6 +77,8 @@ def test_the_examples_of_an_earlier_manual(release, tmp_path):
     quiet = tree / "tests/docs/test_recovery.py"
     if release in ("e1653240", "e1953cc0", "06ecce13"):
         quiet.write_bytes(quiet.read_bytes().replace(b"run(RESCUE)", b"run('exec 2>&1;' + RESCUE)"))
+    # The upgrade step for scripts: without a terminal, a deletion needs --yes.
+    quiet.write_bytes(quiet.read_bytes().replace(b'delete orders"', b'delete orders --yes"'))
     # No manual shows this line for people, which now names the last seq as `append` does.
     readme = tree / "tests/docs/test_readme.py"
     readme.write_bytes(readme.read_bytes().replace(b"{first + 2} (exclusive)", b"{first + 1}, "))

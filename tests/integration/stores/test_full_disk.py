@@ -31,10 +31,10 @@ def test_trim_and_delete_make_room(small_disk, tmp_path):
     for _ in range(3):  # what is refused leaves nothing in the way
         cli.fails(9, "append", "trimmed", __file__)
         assert cli.ok("read", "deleted", "--format", "raw") == bytes(BIG)
-    cli.ok("log", "trim", "trimmed", "--before", "latest")
+    cli.ok("log", "trim", "trimmed", "--before", "latest", "--yes")
     cli.append("trimmed", b"again", tmp_path)
     fill(small_disk)
-    cli.ok("log", "delete", "deleted")
+    cli.ok("log", "delete", "deleted", "--yes")
     cli.append("trimmed", b"and again", tmp_path)
     assert cli.ok("read", "trimmed") == b"againand again"
 
@@ -69,7 +69,7 @@ async def test_writers_and_services_that_run_go_on_by_themselves(small_disk):
         with pytest.raises(wp.WoodpeckerError):
             await writer.append(bytes(BIG))
         # Its stderr may hold a warning of this process's own background work on the full disk.
-        assert (await asyncio.to_thread(cli, "log", "delete", "old")).exit_code == 0
+        assert (await asyncio.to_thread(cli, "log", "delete", "old", "--yes")).exit_code == 0
         # The deleted log keeps its space for a moment if this process is still sealing it.
         while True:
             with suppress(wp.NotWritten):

@@ -245,7 +245,7 @@ def test_an_incomplete_backup_is_listed_with_what_it_lacks_and_ends_with_an_erro
 def test_a_log_comes_back_under_any_name_from_the_backup_that_has_it(cli, tmp_path):
     place = (tmp_path / "place").as_uri()
     name = cli.json("backup", place)["backup"]["name"]
-    cli.ok("log", "delete", "log", "--force")
+    cli.ok("log", "delete", "log", "--force", "--yes")
     cli.ok("backup", place)
     assert f"--name {name}" in cli.fails(4, "restore", place, "--log", "log")
     for wrong in ("=new", "log=", "log=a b"):
@@ -260,7 +260,7 @@ def test_a_restore_names_the_last_backup_with_an_earlier_log_of_that_name(cli, t
     place = (tmp_path / "place").as_uri()
     names = [cli.json("backup", place)["backup"]["name"] for _ in range(2)]
     assert "--name" not in cli("restore", place, "--log", "log=first").stderr + caplog.text
-    cli.ok("log", "delete", "log", "--force")
+    cli.ok("log", "delete", "log", "--force", "--yes")
     cli.ok("log", "create", "log")
     cli.ok("backup", place)
     assert f"--name {names[1]}" in cli("restore", place, "--log", "log=copy").stderr + caplog.text

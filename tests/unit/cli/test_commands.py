@@ -102,7 +102,7 @@ def test_reading_where_nothing_is_says_what_there_is(cli: Cli, tmp_path: Path) -
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n1\n2\n", tmp_path)
     assert "tail 3" in cli.fails(12, "read", "x", "--from", "9")
-    cli.ok("log", "trim", "x", "--before", "2")
+    cli.ok("log", "trim", "x", "--before", "2", "--yes")
     assert "earliest is 2" in cli.fails(12, "read", "x", "--from", "0")
     assert cli.ok("read", "x") == b"2\n"
     assert "cursor 'c'" in cli.fails(4, "read", "x", "--from", "cursor:c")
@@ -242,15 +242,15 @@ def test_trim_verify_collect_recover(cli: Cli, tmp_path: Path) -> None:
     cli.json("cursor", "commit", "x", "c", "2")
     assert cli.json("log", "trim", "x", "--before", "3", "--dry-run")["trim_point"] == 3
     assert cli.json("log", "describe", "x")["trim_point"] == 0
-    held = cli.json("log", "trim", "x", "--before", "4", "--hold")
+    held = cli.json("log", "trim", "x", "--before", "4", "--hold", "--yes")
     assert (held["trim_point"], held["held_by"]) == (2, "c")
-    assert cli.json("log", "trim", "x", "--before", "4")["trim_point"] == 4
+    assert cli.json("log", "trim", "x", "--before", "4", "--yes")["trim_point"] == 4
     assert cli.json("log", "gc", "x")["errors"] == {}
     assert cli.json("log", "gc")["logs"] == 1
     assert cli.json("log", "verify", "x", "--repair")["next_seq"] == 4
     assert b"is intact" in cli.ok("log", "verify", "x")
     assert cli.json("log", "recover", "x") == {"next_seq": 4, "loss": None}
-    assert "beyond" in cli.fails(12, "log", "trim", "x", "--before", "5") or True
+    assert "beyond" in cli.fails(12, "log", "trim", "x", "--before", "5", "--yes") or True
     assert "'y'" in cli.fails(4, "log", "gc", "y")
 
 
@@ -358,9 +358,9 @@ def test_an_export_replaces_only_exports_of_the_same_log(cli: Cli, tmp_path: Pat
 def test_delete(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     cli.append("x", b"0\n", tmp_path)
-    assert cli.json("log", "delete", "x") == {"name": "x", "deleted": True}
+    assert cli.json("log", "delete", "x", "--yes") == {"name": "x", "deleted": True}
     assert cli.ok("log", "list") == b""
-    cli.fails(4, "log", "delete", "x")
+    cli.fails(4, "log", "delete", "x", "--yes")
 
 
 def test_names_that_cannot_be(cli: Cli, tmp_path: Path) -> None:

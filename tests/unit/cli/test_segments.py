@@ -34,7 +34,7 @@ def test_one_segment(log: Cli) -> None:
 
 def test_fence_and_seal(log: Cli) -> None:
     before = log.json("log", "describe", "orders")["epoch"]
-    assert log.json("segment", "fence", "orders") == {"name": "orders", "next_seq": 3}
+    assert log.json("segment", "fence", "orders", "--yes") == {"name": "orders", "next_seq": 3}
     assert log.json("log", "describe", "orders")["epoch"] == before + 1
     log.json("segment", "seal", "orders")
     assert {s["state"] for s in log.json("segment", "list", "orders")} == {"sealed"}

@@ -87,6 +87,6 @@ def test_places_in_a_log(cli: Cli, tmp_path: Path) -> None:
     assert cli.ok("read", "x", "--to", "latest") == b"0\n1\n2\n"
     assert "only --from counts from the end" in cli.fails(3, "read", "x", "--to", "-1")
     assert "use a seq" in cli.fails(3, "read", "x", "--from", "9" * 5000)
-    assert cli.json("log", "trim", "x", "--before", "1h")["trim_point"] == 0
-    assert cli.json("log", "trim", "x", "--before", "-1")["trim_point"] == 2
-    assert cli.json("log", "trim", "x", "--before", "latest")["trim_point"] == 3
+    assert cli.json("log", "trim", "x", "--before", "1h", "--yes")["trim_point"] == 0
+    assert cli.json("log", "trim", "x", "--before", "-1", "--yes")["trim_point"] == 2
+    assert cli.json("log", "trim", "x", "--before", "latest", "--yes")["trim_point"] == 3

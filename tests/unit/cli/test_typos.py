@@ -15,14 +15,14 @@ from woodpecker.cli.main import app
 WRITING = [
     ("append", "x", __file__),
     ("log", "alter", "x", "--linger-ms", "5"),
-    ("log", "trim", "x", "--before", "1"),
+    ("log", "trim", "x", "--before", "1", "--yes"),
     ("log", "gc"),
     ("log", "end", "x"),
     ("log", "delete", "x", "--yes"),
     ("log", "recover", "x"),
     ("cursor", "commit", "x", "c", "0"),
     ("cursor", "delete", "x", "c"),
-    ("segment", "fence", "x"),
+    ("segment", "fence", "x", "--yes"),
 ]
 
 

@@ -167,7 +167,7 @@ def test_a_script_trims_as_before_and_is_warned(cli):
     assert all(one["stored_at_ms"] for one in cli.json("log", "describe", "db")["snapshots"])
     assert "commit 10" in cli("cursor", "commit", "db", "woodpecker.snapshots.state", "11").stderr
     for flags in (["--dry-run"], []):
-        done = cli("--output", "json", "log", "trim", "db", "--before", "21", *flags)
+        done = cli("--output", "json", "log", "trim", "db", "--before", "21", *flags, "--yes")
         report = json.loads(done.stdout)
         assert (done.exit_code, report["trim_point"], report["stranded_replicas"]) == (
             0,
@@ -188,7 +188,7 @@ def test_a_script_trims_as_before_and_is_warned(cli):
         ("21", "n", True, 10),
         pytest.param("21", "y", True, 21, marks=pytest.mark.slow),
         pytest.param("21 --yes", "n", False, 21, marks=pytest.mark.slow),
-        ("20", "n", False, 20),
+        ("20", "y", True, 20),
     ],
 )
 def test_a_terminal_asks_before_a_replica_is_stranded(cli, words, answer, asks, start):
@@ -201,7 +201,7 @@ def test_a_terminal_asks_before_a_replica_is_stranded(cli, words, answer, asks, 
         )
         end.write(b"\0")
         shown = b"".join(iter(lambda: terminal.read(1), b"\0"))
-    assert (b"anyway?" in shown, done.returncode == 0) == (asks, start > 10)
+    assert (b"from log db?" in shown, done.returncode == 0) == (asks, start > 10)
     assert shown.count(b"cannot start") == (start == 21)
     assert cli.json("log", "describe", "db")["trim_point"] == start
 

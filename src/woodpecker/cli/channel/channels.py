@@ -13,6 +13,7 @@ from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.completion import channel_names
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -437,7 +438,7 @@ def _cursor(state: CursorState) -> dict[str, Any]:
 def delete(
     ctx: typer.Context,
     name: ChannelName,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
     missing_ok: Annotated[
         bool, typer.Option("--missing-ok", help="Succeed if the channel does not exist.")
     ] = False,
@@ -445,8 +446,7 @@ def delete(
     """Delete a channel with all its messages and subscriptions."""
     session: Session = ctx.obj
     session.writable()
-    if not yes and sys.stdin.isatty():
-        typer.confirm(f"Delete channel {name} and all of its messages?", abort=True)
+    confirm(f"delete channel {name} and all of its messages", yes=yes)
 
     async def work(client: StreamingClient) -> None:
         try:

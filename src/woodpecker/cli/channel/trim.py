@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
@@ -42,7 +42,7 @@ def trim(
             "--hold", help="Keep the messages that a subscription has not acknowledged yet."
         ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Remove the oldest messages of a channel.
 
@@ -65,9 +65,9 @@ def trim(
 
         return with_streaming(session, work)
 
-    if not dry_run and not yes and sys.stdin.isatty():
+    if not (dry_run or yes):
         found, _, _ = run(dry_run=True)
-        typer.confirm(f"Remove {_size(found)} from channel {name}?", abort=True, err=True)
+        confirm(f"remove {_size(found)} from channel {name}", yes=yes)
     report, partitions, queues = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)

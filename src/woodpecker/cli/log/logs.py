@@ -13,6 +13,7 @@ import typer
 
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.completion import log_names
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -337,12 +338,14 @@ def delete(
             help="Delete the log even if its writer cannot be fenced or a service uses it.",
         ),
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Delete a log and its data."""
+    from woodpecker.storage.url import without_secrets
+
     session: Session = ctx.obj
-    if not yes and sys.stdin.isatty():
-        typer.confirm(f"Delete log {name} and all its data in {session.store}?", abort=True)
+    session.writable()
+    confirm(f"delete log {name} and all its data in {without_secrets(session.store)}", yes=yes)
 
     async def work(client: Client) -> None:
         await client.delete_log(name, force=force)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import (
     bytes_text,
@@ -52,12 +52,11 @@ def trim(
     hold: Annotated[
         bool, typer.Option("--hold", help="Keep the entries that a cursor or a snapshot needs.")
     ] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Remove the oldest entries of a log.
 
-    Segments that hold only removed entries are deleted immediately. At a terminal, the command
-    asks first if a replica would lose its last snapshot.
+    Segments that hold only removed entries are deleted immediately.
     """
     session: Session = ctx.obj
 
@@ -75,14 +74,11 @@ def trim(
 
         return session.with_client(work, reads=dry_run)
 
-    # A script that captures the output would wait for an answer to a question that nobody sees.
-    if not (dry_run or yes) and all(
-        one and one.isatty() for one in (sys.stdin, sys.stdout, sys.stderr)
-    ):
+    if not (dry_run or yes):
+        session.writable()
         planned = run(before, dry_run=True)
-        if planned.stranded_replicas:
-            _warn_of_snapshots(planned)
-            typer.confirm(f"Trim log {name} anyway?", abort=True, err=True)
+        _warn_of_snapshots(planned)
+        confirm(f"remove {counted(planned.entries, 'entry')} from log {name}", yes=yes)
         if not planned.held_by:
             # A position such as "latest" may have moved past what was checked.
             before = str(planned.trim_point)

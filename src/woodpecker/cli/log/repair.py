@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.cli.common.confirming import can_ask
 from woodpecker.cli.common.output import print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -144,7 +144,7 @@ def _resume(session: Session, patterns: list[str]) -> None:
 
 
 def _is_confirmed(session: Session) -> bool:
-    return sys.stdin.isatty() and not session.is_json and typer.confirm("Carry out this plan?")
+    return can_ask() and not session.is_json and typer.confirm("Carry out this plan?", err=True)
 
 
 def _show(session: Session, title: str, findings: Findings, shown: set[str]) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.confirming import Yes, confirm
 from woodpecker.cli.common.opening import read_manifest
 from woodpecker.cli.common.output import (
     bytes_text,
@@ -112,15 +112,15 @@ def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
 def fence(
     ctx: typer.Context,
     name: Name,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Fence the writer of a log and close its open segment.
 
     No acknowledged entry is lost.
     """
     session: Session = ctx.obj
-    if not yes and sys.stdin.isatty():
-        typer.confirm(f"Fence the writer of log {name}, if it has one?", abort=True)
+    session.writable()
+    confirm(f"fence the writer of log {name}, if it has one", yes=yes)
 
     async def work(log: Log) -> int:
         return (await log.recover()).next_seq
