@@ -32,6 +32,7 @@ class Store:
         self.data: dict[str, str] = {}
         self.replica = log.replica(
             self._apply,
+            name="state",
             save=self._save,
             load=self._load,
             snapshot_every=None if read_only else SNAPSHOT_EVERY,

@@ -69,6 +69,7 @@ class QueryNode:
         """Load the newest snapshot, apply the later messages, and keep following the channel."""
         self.replica = await channel.replica(
             self._apply,
+            name="state",
             save=self._save,
             load=self._load,
             snapshots=snapshots,

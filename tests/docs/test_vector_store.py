@@ -112,7 +112,12 @@ async def test_duckdb_restarts_from_a_snapshot_with_its_schema(tmp_path):
         # What `load` does not replace would show in the list of tables.
         names["db"].execute("create table stale (id integer)")
         return names["db"], channel.replica(
-            names["apply"], save=names["save"], load=names["load"], snapshots=snapshots, trim=True
+            names["apply"],
+            name="state",
+            save=names["save"],
+            load=names["load"],
+            snapshots=snapshots,
+            trim=True,
         )
 
     async with (
@@ -163,9 +168,9 @@ async def test_each_program_works_with_the_permissions_of_the_table(shell):
             async with (
                 (await writer.open_channel("rows")).producer() as producer,
                 (await client.open_channel("rows")).replica(
-                    applied.extend, save=lambda file: file.write(b"state"), load=lambda file: file.read(),
+                    applied.extend, save=lambda file: file.write(b"state"), load=lambda _: None,
                     snapshots=await store.open_log("rows-state"), keep_snapshots=1,
-                    trim=client is trimmer,
+                    name="state", trim=client is trimmer,
                 ) as replica,
             ):  # fmt: skip
                 await producer.send(b"row", key="1")

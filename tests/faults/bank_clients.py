@@ -252,6 +252,7 @@ async def follow(client, role, history, url, mutant):
         wp.connect(url) as store,
         channel.replica(
             books.apply_across_awaits if mutant == "apply_across_awaits" else books.apply,
+            name="state",
             save=books.save,
             load=books.load,
             snapshots=await store.open_log(SNAPSHOTS),

@@ -310,7 +310,7 @@ class Log(Shown):
         load: UseFile | None = None,
         snapshot_every: int | None = None,
         keep_snapshots: int = 2,
-        name: str = "state",
+        name: str | None = None,
         max_pause_ms: int = 1000,
     ) -> Replica:
         """Rebuild your state from the log, and keep it up to date. See ``woodpecker.Log.replica``."""

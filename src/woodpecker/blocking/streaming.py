@@ -522,7 +522,7 @@ class Channel(Shown):
         snapshots: blocking.Log | None = None,
         snapshot_every: int | None = None,
         keep_snapshots: int = 2,
-        name: str = "state",
+        name: str | None = None,
         trim: bool = False,
         skip_barriers: Collection[int] = (),
     ) -> ChannelReplica:

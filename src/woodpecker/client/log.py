@@ -211,7 +211,7 @@ class Log:
         load: UseFile | None = None,
         snapshot_every: int | None = None,
         keep_snapshots: int = 2,
-        name: str = "state",
+        name: str | None = None,
         max_pause_ms: int = 1000,
     ) -> Opening[Replica]:
         """Rebuild your state from the newest snapshot and the log, and keep it up to date.
@@ -227,14 +227,14 @@ class Log:
                 Unless the client is read-only, retention then keeps the entries that no snapshot
                 covers yet.
             load: Replaces your whole state with the contents of such a file. It is called at the
-                start, and again whenever the next entry has been trimmed. It should return None.
-                Any other result is ignored, with a warning.
+                start, and again whenever the next entry has been trimmed. It must return None,
+                or the replica ends with ``InvalidRequest``.
             snapshot_every: Save a snapshot in the background after this many entries. By default,
                 only ``Replica.snapshot`` saves one.
             keep_snapshots: How many snapshots to keep, from 1 to 100. The log is trimmed to the
                 oldest of them, so that it can stand in for a newer one that is damaged.
-            name: Replicas with the same name share their snapshots. Give each kind of state that
-                you derive from one log its own name.
+            name: Required with ``save`` or ``load``. Replicas with the same name share their
+                snapshots, so give each kind of state that you derive from one log its own name.
             max_pause_ms: The same as in ``read_batches``.
         Raises:
             InvalidRequest: An argument is invalid.

@@ -34,7 +34,7 @@ Apply = Callable[[Entry], object]
 class ReplicaOptions:
     """The arguments of ``Log.replica`` other than its functions."""
 
-    name: str
+    name: str | None
     snapshot_every: int | None
     keep_snapshots: int
     max_pause_ms: int
@@ -67,14 +67,14 @@ class Replica(BaseReplica):
         self._log = log
         self._log_id = log_id
         self._options = options
-        self._snapshots = SnapshotStore(env, log, log_id, options.name)
+        self._snapshots = SnapshotStore(env, log, log_id, self._name)
         self._next_seq = 0
         self._saved_seq = 0  # automatic snapshots count their entries from here
         if options.snapshot_every is not None:
             self._check_can_save()
 
     def __repr__(self) -> str:
-        return f"<Replica {self._options.name!r} of log {self._log!r}, next seq {self._next_seq}>"
+        return f"<Replica {self._name!r} of log {self._log!r}, next seq {self._next_seq}>"
 
     @property
     def next_seq(self) -> int:

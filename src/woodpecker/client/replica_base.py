@@ -11,6 +11,7 @@ from typing import IO, Any, Self
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.snapshots import SnapshotFile
+from woodpecker.core.ids import check_name
 from woodpecker.core.snapshots import MOST_KEPT
 from woodpecker.errors import (
     Closed,
@@ -77,6 +78,20 @@ def check_counts(every: int | None, keep: int, unit: str) -> None:
         raise InvalidRequest(f"keep_snapshots={keep!r}: use 1 to {MOST_KEPT}")
 
 
+def name_of(name: str | None, functions: StateFunctions) -> str:
+    """Return a replica's name. Raises: InvalidRequest: it is invalid, or snapshots need one."""
+    if name is not None:
+        return check_name(name, "replica")
+    # With a default name, replicas with different states would load each other's snapshots.
+    if functions.load is not None:
+        raise InvalidRequest(
+            "a replica with save= or load= needs name=, under which its snapshots are stored. Give "
+            "each kind of state its own name. Snapshots that were saved without one have "
+            'name="state"'
+        )
+    return "state"
+
+
 def why_no_writing(env: Environment) -> str | None:
     """Return why a client cannot save snapshots, or None if it can."""
     if env.read_only:
@@ -94,18 +109,17 @@ class BaseReplica(ABC):
     """
 
     def __init__(
-        self, runtime: Runtime, subject: str, name: str, functions: StateFunctions
+        self, runtime: Runtime, subject: str, name: str | None, functions: StateFunctions
     ) -> None:
         self._runtime = runtime
         self._subject = subject
-        self._name = name
+        self._name = name_of(name, functions)
         self._functions = functions
         self._moved = asyncio.Event()
         self._state_lock = asyncio.Lock()  # held while one of the user's functions runs
         self._saving_lock = asyncio.Lock()
         self._error: BaseException | None = None
         self._snapshot_error: Exception | None = None
-        self._has_warned_of_load = False
         self._is_reported = False
         self._is_torn = False  # the state may hold a part of a batch or of a snapshot
         self._has_opened = False
@@ -195,15 +209,13 @@ class BaseReplica(ABC):
     async def _call_load(self, file: SnapshotFile) -> None:
         assert self._functions.load is not None
         result = await self._functions.use_file(self._functions.load, file)
-        if result is not None and not self._has_warned_of_load:
-            self._has_warned_of_load = True
-            text = (
+        # It has most likely left the state empty, and the next snapshots would make that permanent.
+        if result is not None:
+            raise InvalidRequest(
                 f"{self._subject}: load= of replica {self._name!r} returned a value of type "
-                f"{type(result).__name__}, which is ignored. It must replace your state itself, "
-                "and return None. Otherwise the state lacks all that the snapshot holds, and the "
-                "next snapshots make that loss permanent"
+                f"{type(result).__name__}, so the replica has ended. Make it replace your state "
+                "itself, and return None. The snapshots are unchanged"
             )
-            log_visibly(_log, logging.WARNING, text)
 
     def _wake(self) -> None:
         self._moved.set()

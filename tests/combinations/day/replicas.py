@@ -18,7 +18,7 @@ STOCK, SNAPSHOTS, SHARDS = "shop.stock", "stock-snapshots", 2
 class _Rows:
     def __init__(self):
         self.rows = []
-        self.functions = {"apply": self.apply, "load": self.load}
+        self.functions = {"apply": self.apply, "load": self.load, "name": "state"}
 
     def apply(self, messages):
         self.rows += [one.payload.decode() for one in messages]

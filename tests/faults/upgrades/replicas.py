@@ -126,7 +126,9 @@ class State:
         self.names = json.loads(self.loaded)
 
     def follow(self, rows, snapshots):
-        return rows.replica(self.apply, save=self.save, load=self.load, snapshots=snapshots)
+        return rows.replica(
+            self.apply, name="state", save=self.save, load=self.load, snapshots=snapshots
+        )
 
 
 async def start_with_a_user(run):

@@ -43,7 +43,9 @@ class Numbers:
         self.seen = json.load(file)
 
     def of(self, log, **options):
-        return log.replica(self.apply, **{"save": self.save, "load": self.load, **options})
+        return log.replica(
+            self.apply, **{"name": "state", "save": self.save, "load": self.load, **options}
+        )
 
 
 async def write(log, count, *replicas):
@@ -236,7 +238,7 @@ async def test_a_running_replica_replaces_a_damaged_snapshot(is_missing, more):
 async def test_apply_cannot_wait_for_its_own_replica(method):
     log, state = (await BucketWorld().create()).log(), Numbers()
     replica = await log.replica(
-        lambda _: getattr(replica, method)(), save=state.save, load=state.load
+        lambda _: getattr(replica, method)(), name="state", save=state.save, load=state.load
     )
     with pytest.raises(wp.InvalidRequest, match="own function"):
         await write(log, 1, replica)
@@ -301,7 +303,7 @@ async def test_a_failing_apply_ends_the_replica_and_its_state_is_never_saved(err
         if entry.seq == 1:
             raise error
 
-    replica = await log.replica(apply, save=state.save, load=state.load)
+    replica = await log.replica(apply, name="state", save=state.save, load=state.load)
     unasked = await log.replica(apply)
     await write(log, 1, replica)
     await write(log, 1)
@@ -343,7 +345,7 @@ async def test_a_snapshot_that_waits_for_a_failing_apply_saves_nothing():
         await asyncio.sleep(entry.seq)
         assert entry.seq == 0
 
-    replica = await log.replica(apply, save=state.save, load=state.load)
+    replica = await log.replica(apply, name="state", save=state.save, load=state.load)
     await write(log, 2)
     await asyncio.sleep(0.5)
     with pytest.raises(wp.Closed):
@@ -474,6 +476,8 @@ async def test_snapshots_move_with_the_log(tmp_path):
         {"snapshot_every": 5, "save": None},
         {"keep_snapshots": 0},
         {"name": "a/b"},
+        {"name": None},
+        {"name": None, "save": None},
         {"max_pause_ms": 0},
         {"load": None},
         {"save": b"state"},
@@ -485,6 +489,22 @@ async def test_bad_arguments_are_refused(options):
     async with wp.connect("memory://") as client:
         with pytest.raises(wp.InvalidRequest):
             await Numbers().of(await client.create_log("orders"), **options)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_load_that_returns_its_state_ends_the_replica_before_it_saves(is_async):
+    async def load(file):
+        return json.load(file)
+
+    async with wp.connect("memory://") as client:
+        log = await client.create_log("orders")
+        async with Numbers().of(log, keep_snapshots=1) as replica:
+            await write(log, 3, replica)
+            await replica.snapshot()
+        await write(log, 2)
+        with pytest.raises(wp.InvalidRequest, match="returned a value of type list"):
+            await Numbers().of(log, load=load if is_async else json.load, snapshot_every=1)
+        assert await recovered(log) == 5
 
 
 async def test_a_save_that_returns_its_state_instead_of_writing_it_is_refused():
@@ -510,7 +530,9 @@ def test_a_snapshot_may_be_larger_than_an_entry(tmp_path, monkeypatch):
         with log.open_writer() as writer:
             writer.append(b"0")
         for _ in range(2):
-            with log.replica(id, save=lambda file: file.writelines(pieces), load=load) as replica:
+            with log.replica(
+                id, name="state", save=lambda file: file.writelines(pieces), load=load
+            ) as replica:
                 replica.snapshot()
     assert loaded == [True]
 
@@ -526,7 +548,7 @@ def test_blocking_functions_hold_up_neither_the_client_nor_its_calls():
     with wp.blocking.connect("memory://") as client:
         log = client.create_log("orders")
         replica = log.replica(
-            lambda _: tails.append(log.tail()), save=save, load=id, snapshot_every=1
+            lambda _: tails.append(log.tail()), name="state", save=save, load=id, snapshot_every=1
         )
         with log.open_writer(standby=True) as writer, replica:
             writer.append(b"0")
@@ -536,9 +558,13 @@ def test_blocking_functions_hold_up_neither_the_client_nor_its_calls():
             replica.wait_for(seq)
             assert (tails, replica.next_seq, replica.ended_by) == ([1, 2], 2, None)
         with pytest.raises(wp.InvalidRequest, match="cannot await"):
-            log.replica(id, load=asyncio.sleep)
+            log.replica(id, name="state", load=asyncio.sleep)
+        with pytest.raises(wp.InvalidRequest, match="returned a value of type int"):
+            log.replica(id, name="state", load=id)
+        with pytest.raises(wp.InvalidRequest, match="needs name="):
+            log.replica(id, load=print)
         with pytest.raises(RuntimeError, match="StopIteration"):
-            log.replica(id, load=lambda _: next(iter(())))
+            log.replica(id, name="state", load=lambda _: next(iter(())))
 
 
 @pytest.mark.parametrize("seed", seeds(2, fast=1))

@@ -221,13 +221,17 @@ def test_the_command_names_each_damaged_snapshot(cli, tmp_path):
 @pytest.mark.integration
 @pytest.mark.parametrize("has_logging", [False, True])
 def test_mistakes_in_the_functions_are_shown_once(cli, has_logging, capsys, caplog, monkeypatch):
-    functions = {"save": lambda file: json.dump({}, file), "load": json.load, "snapshot_every": 1}
+    functions = {
+        "save": lambda file: json.dump({}, file),
+        "load": lambda _: None,
+        "snapshot_every": 1,
+    }
     with monkeypatch.context() as patch, wp.blocking.connect(cli.store) as client:
         patch.setattr(logging.getLogger("woodpecker"), "handlers", [logging.NullHandler()])
         patch.setattr(logging.root, "handlers", [caplog.handler] if has_logging else [])
         log = client.open_log("db")
         with (
-            log.replica(lambda entry: int(entry.payload), **functions) as replica,
+            log.replica(lambda entry: int(entry.payload), name="state", **functions) as replica,
             log.open_writer() as writer,
         ):
             while replica.snapshot_error is None or replica.next_seq < 30:
@@ -237,17 +241,17 @@ def test_mistakes_in_the_functions_are_shown_once(cli, has_logging, capsys, capl
                 replica.wait_for(writer.append(b"x"))
     printed = capsys.readouterr().err
     assert bool(printed) != has_logging
-    for text in ("returned a value of type list", "\nTypeError", "\nValueError"):
+    for text in ("\nTypeError", "\nValueError"):
         assert (printed + caplog.text).count(text) == 1
 
 
 @on_virtual_time
-async def test_async_functions_are_watched_too_and_a_success_clears_the_error(caplog):
+async def test_async_functions_are_watched_too_and_a_success_clears_the_error():
     await with_snapshots(log := (await BucketWorld().create()).log(), 1)
     failures = [OSError("no space")]
 
     async def load(file):
-        return {}
+        await asyncio.sleep(0)
 
     async def save(file):
         if failures:
@@ -255,7 +259,6 @@ async def test_async_functions_are_watched_too_and_a_success_clears_the_error(ca
         file.write(b"{}")
 
     async with Numbers().of(log, load=load, save=save, snapshot_every=1) as replica:
-        assert "returned a value of type dict" in caplog.text
         for error in (failures[0], None):
             await write(log, 1, replica)
             await asyncio.sleep(5)

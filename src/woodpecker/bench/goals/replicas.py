@@ -103,7 +103,11 @@ def _run_replica(address: str, url: str, saved_mb: int) -> tuple[float, float, i
             saved = await store.create_log("large-state", exist_ok=True)
             before_mb, began = rss_mb(), perf_counter()
             async with channel.replica(
-                lambda _: None, save=lambda file: file.writelines(state), load=load, snapshots=saved
+                lambda _: None,
+                name="state",
+                save=lambda file: file.writelines(state),
+                load=load,
+                snapshots=saved,
             ) as replica:
                 seconds, beyond_mb = perf_counter() - began, peak_rss_mb() - before_mb - len(state)
                 if saved_mb:

@@ -336,7 +336,7 @@ class Channel(ChannelAdmin):
         snapshots: Log | None = None,
         snapshot_every: int | None = None,
         keep_snapshots: int = 2,
-        name: str = "state",
+        name: str | None = None,
         trim: bool = False,
         skip_barriers: Collection[int] = (),
     ) -> Opening[ChannelReplica]:
@@ -352,13 +352,14 @@ class Channel(ChannelAdmin):
             save: Writes your whole state to the binary file that it is given, in any size. A
                 subscription then holds the messages that the oldest kept snapshot lacks.
             load: Replaces your whole state with the contents of such a file. It is called at the
-                start, and again whenever the next message has been trimmed. It should return None.
+                start, and again whenever the next message has been trimmed. It must return None,
+                or the replica ends with ``InvalidRequest``.
             snapshots: The plain log in which the snapshots are stored.
             snapshot_every: Save a snapshot in the background after this many messages. By default,
                 only ``ChannelReplica.snapshot`` saves one.
             keep_snapshots: How many snapshots to keep, from 1 to 100.
-            name: Replicas with the same name share their snapshots. Give each kind of state that
-                you derive from one channel its own name.
+            name: Required with ``save`` or ``load``. Replicas with the same name share their
+                snapshots, so give each kind of state that you derive from one channel its own name.
             trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
             skip_barriers: The ids of barriers to leave out, after an error has named them.
         Raises:

@@ -99,6 +99,7 @@ async def state_of(channel, snapshots):
     state = []
     async with channel.replica(
         lambda messages: state.extend(one.payload for one in messages),
+        name="state",
         load=lambda file: state.extend(file.read().split()),
         snapshots=snapshots,
     ):

@@ -49,6 +49,7 @@ async def save_and_trim(store, client):
 
     async with accounts.replica(
         saved.extend,
+        name="state",
         save=lambda file: file.write(b" ".join(one.payload for one in saved)),
         load=lambda _: None,
         snapshots=await store.create_log("accounts-state"),

@@ -44,6 +44,7 @@ def replica_of(log, state):
     """Return a replica that collects the log's payloads in a bytearray."""
     return log.replica(
         lambda entry: state.extend(entry.payload),
+        name="state",
         save=lambda file: file.write(state),
         load=lambda file: state.extend(b"snapshot:" + file.read()),
     )

@@ -37,7 +37,7 @@ class Rows:
         self.seen = json.load(file)
 
     def of(self, channel, saved, **options):
-        uses = {"save": self.save, "load": self.load, "snapshots": saved}
+        uses = {"name": "state", "save": self.save, "load": self.load, "snapshots": saved}
         return channel.replica(self.apply, **(uses | options))
 
 

@@ -163,7 +163,9 @@ async def test_a_failing_apply_ends_the_replica_and_its_state_is_never_saved(err
 
     async with database() as db:
         state = Rows()
-        replica = await db.rows.replica(apply, save=state.save, load=state.load, snapshots=db.saved)
+        replica = await db.rows.replica(
+            apply, name="state", save=state.save, load=state.load, snapshots=db.saved
+        )
         await replica.snapshot()
         position = await send(db.rows, "bad")
         for call in (lambda: replica.wait_for(position), replica.catch_up, replica.snapshot):
@@ -207,6 +209,7 @@ async def test_a_deleted_channel_and_a_closed_client_end_the_replica():
         {"save": None, "trim": True}, {"save": None, "snapshot_every": 5}, {"snapshot_every": 0},
         {"keep_snapshots": 0}, {"name": "a/b"}, {"trim": "yes"}, {"skip_barriers": 3},
         {"skip_barriers": "3"}, {"name": "a b", "snapshots": None, "save": None, "load": None},
+        {"name": None}, {"name": None, "save": None},
     ],
     ids=str,
 )  # fmt: skip

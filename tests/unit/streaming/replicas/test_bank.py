@@ -89,7 +89,13 @@ class Day:
         ):
             rows, saved = await client.open_channel("rows"), await store.open_log("saved")
             async with rows.replica(
-                apply, save=bank.save, load=bank.load, snapshots=saved, snapshot_every=25, trim=True
+                apply,
+                name="state",
+                save=bank.save,
+                load=bank.load,
+                snapshots=saved,
+                snapshot_every=25,
+                trim=True,
             ) as replica:
                 self.loads += bank.loads
                 while True:
@@ -187,7 +193,9 @@ def test_every_query_finds_the_whole_sum(seed, mode):
             for error in day.errors:
                 raise error
             await verify_replicas(saved := await store.open_log("saved"))
-            async with day.rows.replica((bank := Bank()).apply, load=bank.load, snapshots=saved):
+            async with day.rows.replica(
+                (bank := Bank()).apply, name="state", load=bank.load, snapshots=saved
+            ):
                 day.check(bank, day.acknowledged)
             assert day.queries > 10 and bank.loads
             assert (await day.rows.count()).messages < len(bank.applied)

@@ -385,7 +385,9 @@ def test_a_snapshot_is_streamed_in_both_directions(tmp_path, monkeypatch):
         ):
             rows, saved = await client.create_channel("rows"), await store.create_log("saved")
             for _ in range(2):
-                async with rows.replica(len, save=save, load=load, snapshots=saved) as replica:
+                async with rows.replica(
+                    len, name="state", save=save, load=load, snapshots=saved
+                ) as replica:
                     tracemalloc.is_tracing() or tracemalloc.start()
                     await replica.snapshot()
             return tracemalloc.get_traced_memory()[1]
@@ -395,3 +397,15 @@ def test_a_snapshot_is_streamed_in_both_directions(tmp_path, monkeypatch):
     finally:
         tracemalloc.stop()
     assert loaded == [chunks * len(chunk)] and peak_bytes < loaded[0] / 3
+
+
+@on_virtual_time
+async def test_a_load_that_returns_its_state_ends_the_replica_before_it_saves():
+    async with database() as db:
+        await with_snapshots(db, "ab")
+        await write_round(db, "c")
+        with pytest.raises(wp.InvalidRequest, match="returned a value of type bytes"):
+            await Rows().of(
+                db.rows, db.saved, load=lambda file: file.read(), snapshot_every=1, trim=True
+            )
+        assert await recovered(db) == "a0 a1 b0 b1 c0 c1"

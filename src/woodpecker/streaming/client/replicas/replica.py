@@ -15,7 +15,6 @@ from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_co
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.client.snapshots import SnapshotFile
 from woodpecker.core.channel_snapshots import NOTHING, Head, Owner, Place, covers
-from woodpecker.core.ids import check_name
 from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.shared import SharedQuestions
@@ -56,14 +55,13 @@ class ReplicaOptions:
     snapshots: Log | None
     snapshot_every: int | None
     keep_snapshots: int
-    name: str
+    name: str | None
     trim: bool
     skip_barriers: Collection[int]
     run: Run = run_here
 
     def check(self, functions: StateFunctions) -> None:
         """Raise InvalidRequest if an argument is invalid, or would have no effect."""
-        check_name(self.name, "replica")
         check_counts(self.snapshot_every, self.keep_snapshots, "messages")
         if self.snapshots is not None and not isinstance(self.snapshots, Log):
             raise InvalidRequest(
