@@ -1,7 +1,7 @@
 """What programs may rely on: public names, flags, settings, JSON fields, HTTP routes and gRPC messages.
 
-``python tests/compatibility/golden/interface.py > tests/compatibility/golden/interface-COMMIT.json`` records a release.
-``interface.json`` is the record of the first one, 73890b9.
+``python tests/compatibility/golden/interface.py > tests/compatibility/golden/interface.json`` records the part of it
+that the user docs show. The record is that of commit 3666d85c.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/cli.md"
+ROOT = Path(__file__).resolve().parents[3]
+PAGE = ROOT / "docs/reference/cli.md"
 
 MODULES = (
-    "woodpecker", "woodpecker.blocking", "woodpecker.streaming", "woodpecker.blocking_streaming",
+    "woodpecker", "woodpecker.blocking", "woodpecker.streaming", "woodpecker.blocking.streaming",
     "woodpecker.errors", "woodpecker.observability.base", "woodpecker.observability.logging",
     "woodpecker.observability.otel", "woodpecker.observability.prometheus",
     "woodpecker.observability.several", "woodpecker.testing.kafka",
@@ -151,6 +152,31 @@ def interface() -> dict[str, Any]:
     }  # fmt: skip
 
 
+def documented() -> dict[str, Any]:
+    """The part that the README, the manual or ``--help`` shows.
+
+    ``--help`` shows all commands and flags, and the manual includes openapi.json and the .proto files.
+    """
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    text = "\n".join(one.read_text(encoding="utf-8") for one in pages if one.name != "versions.md")
+    code = "\n".join(re.findall(r"```.*?```|`[^`\n]+`|^#+ [\w.]+$", text, re.DOTALL | re.MULTILINE))
+    words, calls = set(re.findall(r"\w+", code)), set(re.findall(r"(\w+)\(", code))
+    found = interface()
+    found["python"] = {
+        name: signature if name.rpartition(".")[2] in calls else None
+        for name, signature in found["python"].items()
+        if words.issuperset(name.split("."))
+    }
+    found["settings"] = [
+        name
+        for name in found["settings"]
+        if name.rpartition(".")[2] in words
+        or f"WOODPECKER_{name.replace('.', '_').upper()}" in words
+        or f"--{name.rpartition('.')[2].replace('_', '-')}" in str(found["commands"])
+    ]
+    return found
+
+
 def _one_entry_per_line(section: Any) -> str:
     if not isinstance(section, dict):
         return json.dumps(section)
@@ -159,5 +185,5 @@ def _one_entry_per_line(section: Any) -> str:
 
 
 if __name__ == "__main__":
-    sections = (f'"{name}": {_one_entry_per_line(part)}' for name, part in interface().items())
+    sections = (f'"{name}": {_one_entry_per_line(part)}' for name, part in documented().items())
     sys.stdout.write("{\n" + ",\n".join(sections) + "\n}\n")

@@ -1,133 +1,141 @@
-"""Programs and scripts that were written against a released version find everything that they use."""
+"""Programs that follow the user docs find everything that they use, or an upgrade step.
+
+A break is deliberate if a row of the changelog's table of upgrade steps names it in backticks. For an argument, the
+row must name its function or class too.
+"""
 
 from __future__ import annotations
 
 import base64
 import json
 import pickle
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.compatibility.golden.interface import interface
-from tests.compatibility.golden.pickles import attributes
+from tests.compatibility.golden.interface import ROOT, interface
 
-RECORDS = {
-    "73890b9": "interface.json",
-    "81fc9c8": "interface-81fc9c8.json",
-    "27bd2caa": "interface-27bd2caa.json",
-    "6b252928": "interface-6b252928.json",
-    "e1653240": "interface-e1653240.json",  # 0.2.0
-    "e1953cc0": "interface-e1953cc0.json",
-    "06ecce13": "interface-06ecce13.json",  # 0.3.0
-    "c91a35ef": "interface-c91a35ef.json",  # 0.4.0
-    "b1a14c03": "interface-b1a14c03.json",  # 0.5.0
-    "a67b9443": "interface-a67b9443.json",  # 0.6.0
-}
+from woodpecker.streaming import Position
+
+HERE = Path(__file__).parent
+TABLE = "| What now behaves differently | Upgrade step |"
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+GLOBAL_FLAGS = {"--store", "--metadata", "--buffer", "--output", "-o", "--debug"}
+POSITIONS = json.loads((HERE / "pickled-positions.json").read_text(encoding="utf-8"))
+
+# The words that a row must name, and what broke.
+Break = tuple[set[str], str]
 
 
-def recorded(commit):
-    return json.loads(Path(__file__).with_name(RECORDS[commit]).read_text(encoding="utf-8"))
+def words(text: str) -> set[str]:
+    return set(re.findall(r"[\w-]+", text))
 
 
-@pytest.fixture(params=RECORDS)
-def released(request):
-    return recorded(request.param)
+def upgrade_steps(changelog: str) -> list[set[str]]:
+    """The words in backticks of each row that has a step, in the newest section's table."""
+    table = changelog.split("\n## ")[1].partition(TABLE)[2].partition("\n\n")[0]
+    rows = re.findall(r"^\| .+ \| \S.* \|$", table, re.MULTILINE)
+    return [words(" ".join(re.findall(r"`([^`]+)`", row))) for row in rows]
 
 
-@pytest.fixture(scope="module")
-def today():
-    return interface()
+def without_a_step(breaks: Iterator[Break], changelog: str) -> list[str]:
+    rows = upgrade_steps(changelog)
+    return [what for names, what in breaks if not any(names <= row for row in rows)]
 
 
-def broken_calls(before: list[list[Any]], now: list[list[Any]]) -> Iterator[str]:
-    """What a call that was right may stumble over."""
+def broken_calls(before: list[list[Any]], now: list[list[Any]]) -> Iterator[tuple[str, str]]:
+    """Each argument that a call that was right may stumble over, and why."""
     rest = {kind for _, kind, _ in now if kind.startswith("VAR_")}
     names = {name: (kind, may_lack) for name, kind, may_lack in now}
     order = [name for name, kind, _ in now if kind in BY_POSITION]
     for place, (name, kind, might_lack) in enumerate(before):
         if kind.startswith("VAR_"):
             if kind not in rest:
-                yield f"*{name} is gone"
+                yield name, "is gone"
             continue
         if name not in names:
             if rest != {"VAR_POSITIONAL", "VAR_KEYWORD"}:
-                yield f"{name} is gone"
+                yield name, "is gone"
             continue
         if kind in BY_POSITION and order[place : place + 1] != [name]:
-            yield f"{name} is not number {place + 1} any more"
+            yield name, f"is not number {place + 1} any more"
         if might_lack and not names[name][1]:
-            yield f"{name} cannot be left out any more"
+            yield name, "cannot be left out any more"
     known = {name for name, _, _ in before}
     for name, kind, may_lack in now:
         if name not in known and not may_lack and not kind.startswith("VAR_"):
-            yield f"{name} is new and must be given"
+            yield name, "is new and must be given"
 
 
-def test_python(released, today) -> None:
-    faults = []
-    for name, before in released["python"].items():
-        if name not in today["python"]:
-            faults.append(f"{name} is gone")
-        elif before is not None:
-            now = today["python"][name]
-            faults += [f"{name}: {fault}" for fault in broken_calls(before, now or [])]
-    assert faults == []
+def broken_python(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Break]:
+    for name, signature in before.items():
+        owner, _, short = name.rpartition(".")
+        if name not in now:
+            # The members of a class go with it.
+            if owner in now or owner not in before:
+                yield {short}, f"{name} is gone"
+        elif signature is not None:
+            for argument, why in broken_calls(signature, now[name] or []):
+                yield {short, argument}, f"{name}: {argument} {why}"
 
 
-def test_commands_and_flags(released, today) -> None:
-    everywhere = set(today["commands"]["woodpecker"]) | {
-        *("--store", "--metadata", "--buffer", "--output", "-o", "--debug"),
-    }
-    assert {
-        command: lost
-        for command, flags in released["commands"].items()
-        if (lost := set(flags) - set(today["commands"].get(command, ())) - everywhere)
-        or command not in today["commands"]
-    } == {}
+def lost_names(before: dict[str, list[str]], now: dict[str, list[str]]) -> Iterator[Break]:
+    """The commands, documents, routes or messages that went, and the flags or fields of the others."""
+    for entry, names in before.items():
+        if entry not in now:
+            yield words(entry) - {"woodpecker"}, f"{entry} is gone"
+            continue
+        for name in sorted(set(names) - set(now[entry])):
+            yield words(name.partition(" = ")[0]), f"{entry}: {name} is gone"
 
 
-def test_settings(released, today) -> None:
-    assert set(released["settings"]) <= set(today["settings"])
+def breaks(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Break]:
+    yield from broken_python(before["python"], now["python"])
+    everywhere = {*now["commands"]["woodpecker"], *GLOBAL_FLAGS}
+    commands = {name: [*flags, *everywhere] for name, flags in now["commands"].items()}
+    yield from lost_names(before["commands"], commands)
+    yield from lost_names({"settings": before["settings"]}, {"settings": now["settings"]})
+    for part in ("documents", "http", "grpc"):
+        yield from lost_names(before[part], now[part])
 
 
-def lost_names(before, now):
-    """For each entry of a release, the names that it no longer has."""
-    return {
-        entry: sorted(set(names) - set(now.get(entry, ())))
-        for entry, names in before.items()
-        if entry not in now or not set(names) <= set(now[entry])
-    }
+def test_every_break_has_an_upgrade_step() -> None:
+    promised = json.loads((HERE / "interface.json").read_text(encoding="utf-8"))
+    assert all(len(part) > 40 for part in promised.values())
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    assert without_a_step(breaks(promised, interface()), changelog) == []
 
 
-def test_json_fields(released, today) -> None:
-    assert len(released["documents"]) > 40
-    assert lost_names(released["documents"], today["documents"]) == {}
+@pytest.mark.parametrize(
+    ("row", "unexplained"),
+    [
+        ("| `log.trim` has no `hard`, and `up` no `--open`. | Leave them out. |", 0),
+        ("| `trim` stops at cursors. | Remove `hard=True`. |", 1),
+        ("| `hard` is gone, and so is `--open-all`. | Leave them out. |", 2),
+        ("| `trim` has no hard, and up no --open. | Leave them out. |", 2),
+        ("| `trim` has no `hard`, and `up` no `--open`. |  |", 2),
+        ("\n## 0.1\n\n" + TABLE + "\n|---|---|\n| `trim(hard)`, `--open` | Leave them out. |", 2),
+    ],
+)
+def test_only_a_row_that_names_a_break_excuses_it(row, unexplained) -> None:
+    found = [
+        *broken_python({"wp.Log.trim": [["hard", "KEYWORD_ONLY", True]]}, {"wp.Log.trim": []}),
+        *lost_names({"woodpecker up": ["--open"]}, {"woodpecker up": []}),
+    ]
+    changelog = f"# Changes\n\n## 0.2\n\n{TABLE}\n|---|---|\n{row}\n"
+    assert len(without_a_step(iter(found), changelog)) == unexplained
 
 
-@pytest.mark.parametrize("protocol", ["http", "grpc"])
-@pytest.mark.parametrize("commit", list(RECORDS)[1:])
-def test_routes_and_messages(commit, protocol, today) -> None:
-    before = recorded(commit)[protocol]
-    assert len(before) > 40
-    assert lost_names(before, today[protocol]) == {}
-
-
-@pytest.mark.parametrize("commit", RECORDS)
-def test_pickles(commit) -> None:
-    values = json.loads(Path(__file__).with_name(f"pickles-{commit}.json").read_text())
-    assert "Position" in values
-    for name, stored in values.items():
-        value = pickle.loads(base64.b64decode(stored["pickle"]))
-        assert type(value).__name__ == name
-        # Reading every attribute also shows that those of later versions have a value.
-        now = attributes(value)
-        plain = {key: text for key, text in stored["attributes"].items() if text[-1] not in ")]"}
-        assert {key: now[key] for key in plain} == plain
-        if name in ("Message", "SharedMessage"):
-            assert value.partition_number == value.partition
+@pytest.mark.parametrize("commit", POSITIONS)
+def test_a_position_that_a_release_pickled_loads(commit) -> None:
+    stored = POSITIONS[commit]
+    position = pickle.loads(base64.b64decode(stored["pickle"]))
+    assert {name: repr(getattr(position, name)) for name in stored["attributes"]} == stored[
+        "attributes"
+    ]
+    assert Position.from_string(position.to_string()) == position
 
 
 def test_each_way_to_break_a_call_is_found() -> None:

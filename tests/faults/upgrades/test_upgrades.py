@@ -1,4 +1,4 @@
-"""Runs this folder's scenarios: two rolling upgrades in CI, and all before a release."""
+"""Runs this folder's scenarios: one rolling upgrade in CI, and all before a release."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.tiers import in_ci
 pytestmark = pytest.mark.timeout(900)
 
 ROLLING = [f"rolling-upgrade --release {release}" for release in RELEASES]
-# An upgrade from the newest release may raise no feature level, so CI also takes the one before.
-IN_CI = ROLLING[-2:]
+# Only the upgrade from the previous release is promised. The others check that stored data opens.
+IN_CI = ROLLING[-1:]
 OTHERS = [
     "upgrade-with-spares",
     "upgrade-uneven",

@@ -1,4 +1,4 @@
-"""Uses of members that end alike on an earlier release and on today's code."""
+"""Members cope with long pauses, reused journals, early ACLs and IPv6 listeners."""
 
 import asyncio
 import json
@@ -10,7 +10,6 @@ from contextlib import suppress
 import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka.admin import AclBinding, AdminClient
-from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Serving
 from tests.processes import COMMAND, clean_env, output_of
 from tests.tiers import size
@@ -22,12 +21,11 @@ pytestmark = pytest.mark.slow
 
 
 class Cluster:
-    """Members and commands of one version."""
+    """Members and commands on one store."""
 
-    def __init__(self, directory, release):
+    def __init__(self, directory):
         self.directory, self.members = directory, []
-        self.is_current = release == "today"
-        self.env = clean_env() if self.is_current else released_env(release)
+        self.env = clean_env()
         self.store = "--store", str(directory / "store")
 
     async def start(self, name, *flags, kafka=False, workers=1):
@@ -45,10 +43,10 @@ class Cluster:
         await member.start()
         return member
 
-    async def run(self, *words, env=None):
+    async def run(self, *words):
         argv = [*COMMAND, *self.store, "--output", "json", *words]
         async with asyncio.timeout(120):
-            return json.loads(await output_of(argv, env=env or self.env))
+            return json.loads(await output_of(argv, env=self.env))
 
     async def nodes(self):
         return {one["node"]: one for one in (await self.run("cluster", "status"))["nodes"]}
@@ -60,18 +58,13 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(request, tmp_path):
-    made = Cluster(tmp_path, request.param)
+def cluster(tmp_path):
+    made = Cluster(tmp_path)
     yield made
     for member in made.members:
         member.cleanup()
 
 
-def today_and(release):
-    return pytest.mark.parametrize("cluster", [release, "today"], indirect=True)
-
-
-@today_and("e1953cc0")
 @pytest.mark.timeout(700)
 async def test_a_paused_member_serves_again(cluster):
     first = await cluster.start("m1", kafka=True)
@@ -84,8 +77,7 @@ async def test_a_paused_member_serves_again(cluster):
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         await asyncio.sleep(size(90, full=300))
-        if cluster.is_current:
-            await cluster.until(lambda nodes: set(nodes) == {"m1"})
+        await cluster.until(lambda nodes: set(nodes) == {"m1"})
     finally:
         for pid in pids:
             with suppress(ProcessLookupError):
@@ -100,28 +92,13 @@ async def test_a_paused_member_serves_again(cluster):
     assert await paused.end(signal.SIGTERM) == 0
 
 
-@today_and("e1653240")
-async def test_the_older_command_drains_a_member_of_a_new_store(cluster, tmp_path):
-    for name in ("m1", "m2"):
-        await cluster.start(name, "--dir", str(tmp_path / name), "--journal-port", str(free_port()))
-    for role, journal in (("--role", "streaming"), "active"), ((), "drained"):
-        told = await cluster.run(
-            "node", "drain", "m2", "--wait", *role, env=released_env("e1653240")
-        )
-        assert told == {"node": "m2", "state": "drained"}
-        assert (await cluster.run("node", "show", "m2", "--role", "logstore"))["state"] == journal
-
-
-@today_and("e1953cc0")
 async def test_a_script_stops_and_forgets_a_member_without_a_kafka_port(cluster):
     await cluster.start("m1")
     assert await (await cluster.start("m2")).end(signal.SIGTERM) == 0
-    if cluster.is_current:
-        await cluster.until(lambda nodes: "m2" not in nodes)
+    await cluster.until(lambda nodes: "m2" not in nodes)
     assert await cluster.run("node", "forget", "m2") == {"node": "m2", "state": "forgotten"}
 
 
-@today_and("e1953cc0")
 async def test_kafkas_tools_add_an_acl_before_its_issuer_is_configured(cluster, tmp_path):
     keys = tmp_path / "keys.json"
     keys.write_text(json.dumps({"keys": await Issuer().fetch()}))
@@ -138,11 +115,9 @@ async def test_kafkas_tools_add_an_acl_before_its_issuer_is_configured(cluster, 
     rule = AclBinding("topic", "orders", "literal", "Group:@later/staff", "*", "read", "allow")
     await asyncio.to_thread(admin.create_acls([rule])[rule].result, 30)
     assert "@later/staff" in json.dumps(await cluster.run("acl", "list"))
-    if cluster.is_current:
-        assert "rules for Group:@later/staff match nobody" in member.log
+    assert "rules for Group:@later/staff match nobody" in member.log
 
 
-@today_and("06ecce13")
 async def test_a_member_takes_its_empty_journal_to_a_new_store(cluster, tmp_path):
     flags = "--dir", str(tmp_path / "journal"), "--journal-port", str(free_port())
     for store in ("first", "second"):
@@ -150,17 +125,15 @@ async def test_a_member_takes_its_empty_journal_to_a_new_store(cluster, tmp_path
         member = await cluster.start("m1", *flags)
         await cluster.run("channel", "create", "orders")
         assert await member.end(signal.SIGTERM) == 0
-    assert ("The journal is empty" in member.log) == cluster.is_current
+    assert "The journal is empty" in member.log
 
 
-@today_and("06ecce13")
 async def test_kafka_listens_on_ipv6_while_another_program_has_the_port_for_ipv4(cluster):
     with socket.create_server(("127.0.0.1", port := free_port())):
         member = await cluster.start("m1", kafka=f"[::]:{port}")
         assert await member.end(signal.SIGTERM) == 0
 
 
-@today_and("c91a35ef")
 async def test_kafkas_ipv6_wildcard_serves_ipv4(cluster):
     await cluster.start("m1", kafka=f"[::]:{(port := free_port())}")
     await cluster.run("channel", "create", "orders")

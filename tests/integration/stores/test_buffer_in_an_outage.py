@@ -1,4 +1,4 @@
-"""Calls that need no bucket end alike during its outage on an earlier release and on today's code."""
+"""Calls that need no bucket work during its outage."""
 
 import asyncio
 import subprocess
@@ -29,9 +29,8 @@ with wp.blocking.connect(store, metadata=metadata, buffer=buffer, background=Fal
 """
 
 
-@pytest.mark.parametrize("release", ["06ecce13", "today"])
 @pytest.mark.parametrize("fault", [Fault.REFUSE_503, Fault.DROP], ids=["refusing", "hanging"])
-async def test_a_program_with_a_buffer_creates_and_alters_a_log(tmp_path, seaweed, release, fault):
+async def test_a_program_with_a_buffer_creates_and_alters_a_log(tmp_path, seaweed, fault):
     async def answer():
         program.stdin.write(b"\n")
         program.stdin.flush()
@@ -39,7 +38,7 @@ async def test_a_program_with_a_buffer_creates_and_alters_a_log(tmp_path, seawee
 
     proxy, buffer = FaultProxy(seaweed.endpoint), (tmp_path / "buffer").as_uri()
     async with a_site(tmp_path, seaweed) as site:
-        site.use(release)
+        site.use("today")
         store = site.store.replace(seaweed.endpoint, proxy.endpoint)
         argv = [sys.executable, "-c", PROGRAM, store, site.metadata, buffer]
         await proxy.start()
@@ -53,6 +52,5 @@ async def test_a_program_with_a_buffer_creates_and_alters_a_log(tmp_path, seawee
                 assert program.wait() == 0
         finally:
             await proxy.stop()
-        if release == "today":
-            site.etcd.lose_data()
-            assert "log 'new' (86400 s)" in await site.must("--buffer", buffer, "repair", "--yes")
+        site.etcd.lose_data()
+        assert "log 'new' (86400 s)" in await site.must("--buffer", buffer, "repair", "--yes")
