@@ -93,7 +93,8 @@ def test_both_kinds_of_consumers_read_the_newest_value_of_each_key(server):
         words = ["--compact", "--delete-retention-ms", "0", "--retention-bytes", "10GB"]
         altered = json.loads(run(store, "--output", "json", "channel", "alter", "users", *words))
         assert (altered["retention_bytes"], altered["compaction"]["min_dirty_ratio"]) == (10**10, 0)
-        values = [one for one in newest if one[2] is not None]
+        # The last message stays, although it is a tombstone.
+        values = [one for one in newest if one[2] is not None] + newest[-1:]
         await_messages(channel, values)
         assert consume(options) == values
 

@@ -141,7 +141,7 @@ class Table:
             one.vcid != self._trial.old_handle.vcid for one in self.progress.places[:1]
         ):
             return True
-        # Compaction may have removed a tombstone after a week, or behind a rollback.
+        # Compaction may have removed a tombstone without a subscription, or behind a rollback.
         if any(one.may_be_compacted and one.row.value is None for one in self.lacking()):
             return True
         removed = (one.entries[: one.start] for one in reference.partitions)

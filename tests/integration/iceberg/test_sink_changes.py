@@ -261,27 +261,29 @@ async def test_a_running_sink_notices_that_its_service_was_set_up_again(shop):
     shop.assert_complete()
 
 
-@pytest.mark.parametrize("hold_s", [86_400, 0])
-async def test_a_tombstone_reaches_the_table_or_its_loss_is_a_gap(shop, hold_s):
+@pytest.mark.parametrize("is_held", [True, False])
+async def test_a_tombstone_reaches_the_table_or_its_loss_is_a_gap(shop, is_held):
     async def wait_until_gone(wanted):
         async with asyncio.timeout(60):
             while any([wanted(one) async for one in shop.channel.consume("earliest", end="tail")]):
                 await asyncio.sleep(0.05)
 
-    quick = {"archive_interval_ms": 50, "archive_min_age_ms": 0, "cursor_hold_s": hold_s}
+    quick = {"archive_interval_ms": 50, "archive_min_age_ms": 0}
     shop.service.settings = replace(SETTINGS, **quick)
     await switch_to(shop, shop.service.store)
     await shop.send(wp.Message(b"{}", key="ada"), wp.Message(b"{}", key="bo"))
     await shop.copy()
+    for one in [] if is_held else await shop.channel.subscriptions():
+        await shop.channel.delete_subscription(one.name)
     eager = wp.streaming.Compaction(min_dirty_ratio=0, delete_retention_ms=0)
     await shop.client.alter_channel("orders", compact=eager)
     await shop.send(wp.Message.tombstone("ada"), wp.Message(b"{}", key="cy"))
-    await wait_until_gone(lambda one: one.key == b"ada" and not (hold_s and one.is_tombstone))
-    if not hold_s:
+    await wait_until_gone(lambda one: one.key == b"ada" and not (is_held and one.is_tombstone))
+    if not is_held:
         with pytest.raises(wp.OutOfRange, match=r"kind compaction.*look alive"):
             await shop.copy(allow=["trim", "restore"])
-    await shop.copy(allow=[] if hold_s else ["compaction"])
-    assert [row["tombstone"] for row in shop.rows()].count(True) == bool(hold_s)
+    await shop.copy(allow=[] if is_held else ["compaction"])
+    assert [row["tombstone"] for row in shop.rows()].count(True) == is_held
     await wait_until_gone(lambda one: one.key == b"ada")
     await shop.send(wp.Message(b"{}", key="di"))
     assert (await shop.copy()).rows == 1

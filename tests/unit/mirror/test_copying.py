@@ -10,6 +10,7 @@ from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair, messages_of
 
+from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
@@ -255,13 +256,14 @@ async def test_a_compacted_topic_that_lagged_too_long_stays_stopped_after_a_rest
         await pair.there.produce("t", batch(b"value"))
         await pair.copy()
         await pair.there.produce("t", batch(None, None))
+        await pair.there.produce("t", pack([Record(0, 1_000, b"other", b"last")], base_offset=0))
         await asyncio.sleep(400)
         assert 1 not in await messages_of(pair.source, "t")
         for attempt in (pair.copy, pair.copy, pair.promote):
             with pytest.raises(Conflict, match="tombstones"):
                 await attempt()
         await pair.copy(allow_gaps=True)
-        assert [one.ends for one in await pair.promote()] == [[3]]
+        assert [one.ends for one in await pair.promote()] == [[4]]
 
 
 @on_virtual_time

@@ -35,8 +35,8 @@ async def until_removed(pair, offset):
     raise AssertionError("the source did not compact the topic")
 
 
-def other_key(value):
-    return pack([Record(0, 1_000, b"other", value)], base_offset=0)
+def other_key(value, key=b"other"):
+    return pack([Record(0, 1_000, key, value)], base_offset=0)
 
 
 @pytest.mark.deep
@@ -52,6 +52,7 @@ async def test_a_restart_while_lagging_does_not_hide_a_lost_tombstone(monkeypatc
         await pair.copy()
         await pair.there.produce("t", other_key(bytes(1_000)))
         await pair.there.produce("t", batch(None, None))
+        await pair.there.produce("t", other_key(b"last", key=b"third"))
         await until_removed(pair, 3)
         pair.before_request = only_the_next_batch
         async with pair.running():
@@ -74,6 +75,7 @@ async def test_a_tombstone_that_was_fetched_but_never_written_counts_as_lost(mon
         async with pair.running() as running:
             pair.mirrors.append = refuse
             await pair.there.produce("t", batch(None))
+            await pair.there.produce("t", other_key(b"last"))
             await until_removed(pair, 1)
             del pair.mirrors.append
             with pytest.raises(Conflict, match="tombstones"):

@@ -69,12 +69,11 @@ def test_the_last_dirty_message_of_a_tiny_slice_is_compacted_too():
         (3000, Hold(), [1, 3]),
         (0, Hold((29, 3)), [1]),
         (0, Hold((29, 2)), []),
-        # A sink that has stalled holds only what is at least this young.
-        (0, Hold((0, 0), tick=3 * SECOND_US), []),
-        (0, Hold((0, 0), tick=3 * SECOND_US + 1), [1]),
+        (0, Hold(offset=199), []),
+        (0, Hold(offset=200), [1]),
     ],
 )
-def test_tombstones_stay_for_their_retention_and_for_a_sink(retention_ms, hold, numbers):
+def test_tombstones_stay_for_their_retention_and_for_subscriptions(retention_ms, hold, numbers):
     second = replace(B, tombstones_us=6 * SECOND_US, end_index=3)
     slices = A, second, C, replace(D, tombstones_us=7 * SECOND_US)
     policy = Policy(compact=True, delete_retention_ms=retention_ms)

@@ -127,13 +127,23 @@ async def test_the_newest_message_of_each_key_keeps_its_offset_and_position(send
 @on_virtual_time
 async def test_a_tombstone_outlives_the_values_that_it_deletes(send):
     async with a_topic() as topic:
-        await send(topic, (b"a", b"0"), (b"a", None))
+        await send(topic, (b"a", b"0"), (b"a", None), (b"b", b"2"))
         await asyncio.sleep(30)
         await topic.set_policy(delete_retention_ms=10_000)
-        assert await topic.settled(9) == [(1, b"a", None)]
-        assert await topic.settled() == []
-        assert (topic.archive.slices, topic.partition.end) == ((), 2)
-        assert not topic.member.leader.sequencer.fold.archive_objects
+        assert await topic.settled(9) == [(1, b"a", None), (2, b"b", b"2")]
+        assert await topic.settled() == [(2, b"b", b"2")]
+
+
+@pytest.mark.parametrize("send", [Topic.native, Topic.transaction, Topic.kafka])
+@on_virtual_time
+async def test_the_last_message_stays_until_another_follows_even_if_it_is_a_tombstone(send):
+    async with a_topic() as topic:
+        await topic.set_policy(delete_retention_ms=1_000)
+        await send(topic, (b"a", b"0"), (b"b", b"1"), (b"a", None), (b"b", None))
+        assert await topic.settled(10) == [(3, b"b", None)]
+        assert not any(one.tombstones_us for one in topic.archive.slices), "nothing is due"
+        await send(topic, (b"c", b"4"))
+        assert await topic.settled(10) == [(4, b"c", b"4")]
 
 
 @on_virtual_time
@@ -249,7 +259,7 @@ async def test_a_damaged_slice_stops_the_compaction_of_its_channel_only(caplog):
             await topic.set_policy(vcid, delete_retention_ms=0)
             await topic.native((b"a", b"1"), (b"a", None), vcid=vcid)
         await asyncio.sleep(6)
-        assert await archived(topic.member, OTHER) == []
+        assert len(await archived(topic.member, OTHER)) == 1
         assert [one.messages for one in topic.archive.slices] == [1, 2]
         assert caplog.text.count("no longer compacted") == 1
 
@@ -298,7 +308,8 @@ async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, m
         await until(lambda: topic.archive.clean_offset == len(sent), within_s=200)
         await until(lambda: not any(one.tombstones_us for one in topic.archive.slices))
         found = await topic.settled(0)
-        assert (state_of(found), len(found)) == (state_of(sent), len(state_of(sent)))
+        kept = len(state_of(sent)) + (sent[-1][2] is None)
+        assert (state_of(found), len(found), found[-1]) == (state_of(sent), kept, sent[-1])
 
 
 @on_virtual_time
@@ -345,22 +356,20 @@ async def subscribe(topic, name):
 
 
 @pytest.mark.parametrize("send", [Topic.native, Topic.transaction, Topic.kafka])
-@pytest.mark.parametrize("has_committed", [False, True])
+@pytest.mark.parametrize("name", ["billing", "iceberg:shop.users:1", "replica.state@saved"])
 @on_virtual_time
-async def test_a_tombstone_waits_for_a_sink_as_long_as_retention_does(send, has_committed):
-    async with a_topic(cursor_hold_s=100) as topic:
-        await subscribe(topic, "billing")
-        sink = await subscribe(topic, "iceberg:shop.users:1")
+async def test_a_tombstone_waits_for_every_subscription(send, name):
+    async with a_topic() as topic:
+        sink = await subscribe(topic, name)
         await send(topic, (b"a", b"0"), (b"a", None), (b"b", b"1"))
         await topic.set_policy(delete_retention_ms=0)
         assert await topic.settled(60) == [(1, b"a", None), (2, b"b", b"1")]
         assert topic.archive.tombstones_end == (0, 0)
         tombstone, last = (position for *_, (position, _) in await topic.natively())
-        if has_committed:
-            where = {"pchannel": "p0", "vcid": VCID, "cursor": sink.cursor}
-            commit = CommitCursor(**where, generation=sink.generation, done=last.after())
-            await commit_cursor(topic.member.leader, commit)
-        assert await topic.settled(5 if has_committed else 45) == [(2, b"b", b"1")]
+        where = {"pchannel": "p0", "vcid": VCID, "cursor": sink.cursor}
+        commit = CommitCursor(**where, generation=sink.generation, done=last.after())
+        await commit_cursor(topic.member.leader, commit)
+        assert await topic.settled(5) == [(2, b"b", b"1")]
         await send(topic, (b"c", b"2"))
         await topic.settled()
         await topic.change_leader()

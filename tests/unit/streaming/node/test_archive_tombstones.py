@@ -116,10 +116,10 @@ async def test_later_compactions_do_not_prolong_the_life_of_a_tombstone(send):
 async def test_each_tombstone_gets_its_full_time_also_beside_an_older_one(send):
     async with a_topic(compaction_max_keys=1, archive_interval_ms=5000) as topic:
         await topic.set_policy(delete_retention_ms=12_000)
-        await send(topic, (b"a", None), (b"b", None))
-        await until(lambda: topic.archive.clean_offset == 2)
-        assert (await topic.settled(11))[-1] == (1, b"b", None)
-        assert await topic.settled(6) == []
+        await send(topic, (b"a", None), (b"b", None), (b"c", b"last"))
+        await until(lambda: topic.archive.clean_offset >= 2)
+        assert (await topic.settled(11))[-2] == (1, b"b", None)
+        assert await topic.settled(6) == [(2, b"c", b"last")]
 
 
 @EVERY_KIND
@@ -244,7 +244,7 @@ async def test_a_message_without_a_key_replaces_no_other(send):
 async def test_a_new_leader_keeps_the_tombstones_that_a_sink_still_needs(level):
     async with a_topic(level=level) as topic:
         await subscribe(topic, "iceberg:shop.users:1")
-        await topic.native((b"a", b"0"), (b"a", None))
+        await topic.native((b"a", b"0"), (b"a", None), (b"b", b"2"))
         await topic.change_leader()
         await topic.set_policy(delete_retention_ms=0)
-        assert await topic.settled(10) == [(1, b"a", None)]
+        assert await topic.settled(10) == [(1, b"a", None), (2, b"b", b"2")]

@@ -27,7 +27,8 @@ def naively(sent, *, keeps_tombstones=True):
     return [
         (offset, key, value)
         for offset, (key, value) in enumerate(sent)
-        if key is None or (newest[key] == offset and (keeps_tombstones or value is not None))
+        if key is None or newest[key] == offset
+        if key is None or value is not None or keeps_tombstones or offset == len(sent) - 1
     ]
 
 

@@ -14,6 +14,7 @@ from tests.unit.streaming.replicas.kit import (
     damage,
     database,
     left_in,
+    recovered,
     send,
     served,
     with_snapshots,
@@ -45,9 +46,24 @@ async def fill_credit(producer):
 
 
 async def until_removed(db, producer):
+    await db.rows.delete_subscription(HOLD)
     while await tombstones_end(db.rows) is None:
         await producer.send(b"new", key=b"8")
         await asyncio.sleep(600)
+
+
+@on_virtual_time
+async def test_a_replica_restarts_long_after_a_deletion_that_no_snapshot_has():
+    async with database() as db, await compacted(db) as producer:
+        async with Rows().of(db.rows, db.saved, trim=True) as replica:
+            for key in "abc":
+                await replica.wait_for(await producer.send(key.encode(), key=key))
+                await replica.snapshot()
+            await producer.delete("a")
+            await producer.send(b"d", key="d")
+            await asyncio.sleep(400)
+        assert await tombstones_end(db.rows) is None
+        assert await recovered(db) == " a b c d"
 
 
 @pytest.mark.deep
@@ -86,6 +102,7 @@ async def test_a_new_replica_needs_no_tombstone_whose_values_were_gone_when_it_b
         assert await tombstones_end(db.rows) is None
         (state := Pausing()).running.clear()
         opening = asyncio.ensure_future(state.of(db.rows, db.saved))
+        await asyncio.sleep(1)
         await until_removed(db, producer)
         state.running.set()
         async with await opening:

@@ -356,6 +356,7 @@ async def test_a_snapshot_that_lacks_a_removed_tombstone_is_not_loaded():
             await producer.send(b"old", key=b"7")
             async with Rows().of(db.rows, db.saved) as replica:
                 await replica.snapshot()
+            await db.rows.delete_subscription(HOLD)
             await producer.send(wp.Message.tombstone(b"7"))
             while (await db.rows._layout.read_point(db.rows._info)).tombstones_end is None:
                 await producer.send(b"new", key=b"8")

@@ -8,8 +8,10 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
 - [C63] A tombstone is removed only by a later compaction than the one that removed the older values
   of its key, and ``delete.retention.ms`` after it. A batch that cannot be unpacked is kept, and so
   are all later tombstones, because it may hold a value that they delete.
-- [C327] A tombstone that an Iceberg sink has not committed stays for as long as retention would wait
-  for that sink. The record that removes tombstones says where the last of them ended.
+- [C327] A tombstone stays until every subscription and queue has passed it. Sinks and replicas have
+  subscriptions. The record that removes tombstones says where the last of them ended.
+- [C1030] The archive's last message stays even if it is a tombstone. Some Kafka clients read until
+  they have seen the offset below the high watermark, because Kafka never compacts its last segment.
 - [C571] A large slice is rewritten in *pieces*, which are slices of the usual size. One record
   replaces it with all of them, after the last has been written.
 """
@@ -34,19 +36,19 @@ MAPPED_BYTES = 4 << 30
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """Says which tombstones of a channel its sinks still need [C327].
+    """Says which tombstones of a channel its subscriptions and queues still need [C327].
 
     Attributes:
-        position: the seq and index from which the slowest sink has yet to commit.
-        tick: no older message is held.
+        position: the seq and index from which the slowest subscription has yet to acknowledge.
+        offset: the offset from which the slowest queue has yet to finish.
     """
 
     position: tuple[int, int] = (NOT_HELD, 0)
-    tick: int = 0
+    offset: int = NOT_HELD
 
-    def keeps(self, end: tuple[int, int], last_tick: int) -> bool:
-        """Whether the tombstones stay among messages that end at this position and tick."""
-        return self.position < end and last_tick >= self.tick
+    def keeps(self, end: tuple[int, int], end_offset: int) -> bool:
+        """Whether the tombstones stay among messages that end at this position and offset."""
+        return self.position < end or self.offset < end_offset
 
 
 NO_HOLD = Hold()
@@ -67,7 +69,12 @@ def tombstones_expired(tombstones_ms: int, *, now_ms: int, delete_retention_ms: 
 
 
 def may_drop_tombstone(
-    offset: int, *, clean_to: int, has_expired: bool, follows_unreadable: bool
+    offset: int,
+    *,
+    clean_to: int,
+    has_expired: bool,
+    follows_unreadable: bool,
+    is_last: bool = False,
 ) -> bool:
     """Whether a tombstone that is the newest message of its key may go [C63].
 
@@ -75,8 +82,9 @@ def may_drop_tombstone(
         clean_to: the channel was clean below this offset when this compaction began.
         has_expired: what ``tombstones_expired`` says of its slice.
         follows_unreadable: whether an earlier batch of the channel cannot be unpacked.
+        is_last: whether the archive has no later message [C1030].
     """
-    return offset < clean_to and has_expired and not follows_unreadable
+    return offset < clean_to and has_expired and not follows_unreadable and not is_last
 
 
 def is_due(
@@ -135,12 +143,12 @@ def what_is_due(archive: Archive, policy: Policy, now_us: int, hold: Hold = NO_H
 
 
 def has_expired(of: Slice, policy: Policy, now_us: int, hold: Hold) -> bool:
-    """Whether neither the policy nor a sink needs the clean tombstones of a slice any longer."""
+    """Whether neither the policy nor a subscription needs the clean tombstones of a slice any longer."""
     return tombstones_expired(
         of.tombstones_us // 1000,
         now_ms=now_us // 1000,
         delete_retention_ms=policy.delete_retention_ms,
-    ) and not hold.keeps(cut_after(of).removed_end, of.last_tick)
+    ) and not hold.keeps(cut_after(of).removed_end, of.end_offset)
 
 
 def to_map(due: Due) -> Iterator[Slice]:

@@ -65,6 +65,12 @@ def removed_end_of(record: Trim | Cut) -> tuple[int, int]:
     return record.removed_end if isinstance(record, ExactCut) else (record.before, 0)
 
 
+def queued_from(fold: Fold, vcid: int) -> int:
+    """Return the offset from which a channel's queues hold its messages [C90], or ``NOT_HELD``."""
+    rows = fold.queues.of_channel(vcid)
+    return min((row.first for row in rows if row.settings.holds), default=NOT_HELD)
+
+
 def with_holds(
     fold: Fold,
     vcid: int,
@@ -79,13 +85,12 @@ def with_holds(
     ``dead`` is the offset from which a backup may need the originals of dead letters [C133].
     """
     subscribed = subscribed or Position(NOT_HELD)
-    queued = [row.first for row in fold.queues.of_channel(vcid) if row.settings.holds]
     return structs.replace(
         expiry,
         held_seq=subscribed.seq,
         # Without the index in the record, the next leader would find the subscription out of range.
         held_index=subscribed.index if fold.features >= EXACT_STARTS else 0,
-        held_offset=min([dead, *queued]),
+        held_offset=min(dead, queued_from(fold, vcid)),
         held_tick=held_tick,
     )
 

@@ -7,12 +7,10 @@ from contextlib import aclosing, closing
 
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, NotFound
-from woodpecker.iceberg.core.names import table_of
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.compaction import (
     MARKS_A_KEY,
-    NO_HOLD,
     Due,
     Hold,
     has_expired,
@@ -22,10 +20,12 @@ from woodpecker.streaming.core.archive.compaction import (
     to_map,
     weight_of,
 )
+from woodpecker.streaming.core.archive.expiry import NOT_HELD, queued_from
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
+from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.archive.keyed_entries import KafkaEntry, NativeEntry, open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -64,12 +64,9 @@ class Cleaned:
 
 
 def hold_of(leader: PchannelLeader, vcid: int) -> Hold:
-    """Return what the sinks of a channel need now. The subscriptions must be loaded."""
-    named = leader.subscriptions.positions.of(vcid)
-    if not (held := [(done.seq, done.index) for name, done in named.items() if table_of(name)]):
-        return NO_HOLD
-    hold_us = leader.settings.cursor_hold_s * 1_000_000
-    return Hold(min(held), leader.sequencer.age_clock_us - hold_us)
+    """Return what a channel's subscriptions and queues need now. The former must be loaded."""
+    lowest = leader.subscriptions.lowest(vcid) or Position(NOT_HELD)
+    return Hold((lowest.seq, lowest.index), queued_from(leader.sequencer.fold, vcid))
 
 
 class CompactionPass:
@@ -100,6 +97,7 @@ class CompactionPass:
         unreadable = (one.end_offset for one in archive.slices if one.has_unreadable)
         # No tombstone from this offset on may go. The second pass finds it exactly.
         self._unreadable_offset = next(unreadable, 1 << 63)
+        self._last_offset = archive.slices[-1].end_offset - 1 if archive.slices else -1
         self._work = 0
 
     async def run(self, due: Due, most_keys: int) -> AsyncGenerator[Cleaned, None]:
@@ -245,9 +243,11 @@ class CompactionPass:
             clean_to=self._clean_before,
             has_expired=is_expired,
             follows_unreadable=follows_unreadable,
+            is_last=offset >= self._last_offset,
         ):
             return False
-        if follows_unreadable:
+        # A time on the slice would make it due again and again. A later compaction gives it one.
+        if follows_unreadable or (is_expired and offset < self._clean_before):
             return True
         if offset >= self._clean_before or not cleaned.old.tombstones_us:
             cleaned.has_new_tombstones = True

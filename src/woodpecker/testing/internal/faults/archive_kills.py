@@ -167,7 +167,9 @@ async def _unfinished(
     try:
         for (topic, _), left in (await load.read([STATE, EXPIRING])).native.items():
             live = {one.key for one in left if topic == STATE and one.name != TOMBSTONE}
-            if len(left) > len(live):
+            # A partition's last message stays even if it is a tombstone.
+            last = sum(topic == STATE and one.name == TOMBSTONE for one in left[-1:])
+            if len(left) > len(live) + last:
                 found.append(f"{topic} is not fully compacted or expired")
         # After a split, a log also stores objects that only its child names.
         named = {pchannel: set[str]() for pchannel in logs}

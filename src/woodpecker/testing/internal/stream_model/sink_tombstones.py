@@ -31,7 +31,7 @@ class State(NamedTuple):
     in_rows: bool = False
     unchecked: int | None = None
     has_stopped: bool = False
-    is_old: bool = False
+    was_released: bool = False
     is_doomed: bool = False
     is_removed: bool = False
     was_removed: bool = False  # when the sink last asked for the channel's ends
@@ -49,7 +49,7 @@ class Rules:
 
 
 class TombstoneModel(Model[State]):
-    """The tombstone has the tick 0, which the hold passes when ``is_old`` becomes true."""
+    """An operator may delete the sink's subscription at any time."""
 
     def __init__(self, rules: Rules) -> None:
         self._rules = rules
@@ -60,8 +60,8 @@ class TombstoneModel(Model[State]):
     def fault(self, state: State) -> str | None:
         if state.committed > TOMBSTONE and not state.in_table:
             return "the table has passed a tombstone that it lacks"
-        if state.has_stopped and not (state.is_old or state.was_rolled_back):
-            return "a sink has a gap although retention still waits for it"
+        if state.has_stopped and not (state.was_released or state.was_rolled_back):
+            return "a sink has a gap although its subscription holds the tombstone"
         return None
 
     def is_finished(self, state: State) -> bool:
@@ -71,8 +71,9 @@ class TombstoneModel(Model[State]):
     def moves(self, state: State) -> Iterator[tuple[str, State]]:
         if not state.has_stopped:
             yield from self._of_sink(state)
-        yield "a week passes", state._replace(is_old=True)
-        if not self._rules.keeps(Hold((state.held, 0), int(state.is_old)), _AFTER_TOMBSTONE, 0):
+        yield "the subscription is deleted", state._replace(was_released=True)
+        hold = Hold() if state.was_released else Hold((state.held, 0))
+        if not self._rules.keeps(hold, _AFTER_TOMBSTONE, TOMBSTONE + 1):
             yield "compaction decides to remove the tombstone", state._replace(is_doomed=True)
         if state.is_doomed:
             yield "the tombstone is removed", state._replace(is_removed=True)
