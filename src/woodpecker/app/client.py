@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -16,11 +17,15 @@ from woodpecker.app.cluster import Cluster
 from woodpecker.app.store.adapters import etcd_store_for, object_store_for, race_bucket
 from woodpecker.app.store.directory import (
     BUFFER_DIR,
+    DATA_ENTRIES,
     OBJECTS_DIR,
+    SQLITE_ENTRIES,
     SQLITE_FILE,
     check_directory,
     check_sqlite_place,
+    close_store,
     keeps_sqlite,
+    refuse_open_store,
 )
 from woodpecker.app.store.marker import (
     check_existing_store,
@@ -315,6 +320,8 @@ class _Parts:
     async def _open_named(self) -> tuple[MetadataStore, StoreMarker]:
         """Open the store that the caller named, creating it if allowed."""
         await self._examine_directory()
+        if not self._read_only:
+            await _in_directories(close_store, self._settings, self._metadata_url)
         objects = self.objects("")
         metadata = self._open_metadata(objects)
         if not self._read_only:
@@ -596,6 +603,24 @@ class _Parts:
         if self._settings.scheme in cloud_forbidding.SERVICES:
             raise InvalidRequest(cloud_forbidding.explain_no_swap(self._settings))
         return ObjectMetadata(objects, self._runtime)
+
+
+async def _in_directories(
+    work: Callable[[Path, Sequence[str]], None], settings: StoreSettings, metadata_url: str | None
+) -> None:
+    """Call ``work`` with each local directory of a store and its entries that hold data."""
+    found: list[tuple[StoreSettings, Sequence[str]]] = [(settings, DATA_ENTRIES)]
+    if metadata_url is not None and urlsplit(metadata_url).scheme == "file":
+        found.append((parse_store_url(as_url(metadata_url)), SQLITE_ENTRIES))
+    for place, entries in found:
+        if place.scheme == "file":
+            await run_limited(place.url, partial(work, Path(place.path), entries))
+
+
+async def check_for_server(url: str, metadata_url: str | None) -> None:
+    """Check what only a server demands of the store it has opened. Raises: InvalidRequest, Unavailable."""
+    if not url.startswith(access_module.SCHEME):
+        await _in_directories(refuse_open_store, parse_store_url(as_url(url)), metadata_url)
 
 
 def _local_directory(url: str, option: str, content: str) -> Path:

@@ -17,6 +17,7 @@ from woodpecker.core.manifest import Segment
 from woodpecker.core.register import Register
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.permissions import closed_opener
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
@@ -176,7 +177,7 @@ class FileOutput(Output):
         if self._target.exists() and not self._target.is_file():
             raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
         begin_step()
-        return close_if_late(self._part.open("wb"))
+        return close_if_late(open(self._part, "wb", opener=closed_opener))
 
     def _truncate(self) -> None:
         assert self._file is not None

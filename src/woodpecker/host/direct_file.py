@@ -19,6 +19,7 @@ from pathlib import Path
 from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.core.spares import may_overwrite
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.permissions import FILE_MODE
 from woodpecker.host.syncs import sync_file
 
 if sys.platform == "linux":
@@ -79,7 +80,9 @@ class DataFile:
         self.is_direct = is_direct
 
     @classmethod
-    def open(cls, path: Path, flags: int, *, direct: bool = True, mode: int = 0o644) -> DataFile:
+    def open(
+        cls, path: Path, flags: int, *, direct: bool = True, mode: int = FILE_MODE
+    ) -> DataFile:
         """Open a file, with O_DIRECT if ``direct`` is set and the file system supports it.
 
         ``mode`` applies if the file is created.

@@ -6,7 +6,7 @@ import os
 import sys
 from pathlib import Path
 
-from woodpecker.host.permissions import fit_directory
+from woodpecker.host.permissions import DIRECTORY_MODE, fit_directory
 from woodpecker.host.syncs import sync_file
 
 
@@ -27,6 +27,6 @@ def make_directory(path: Path) -> None:
     if path.is_dir():
         return
     make_directory(path.parent)
-    path.mkdir(exist_ok=True)
+    path.mkdir(DIRECTORY_MODE, exist_ok=True)
     fit_directory(path)
     sync_directory(path.parent)

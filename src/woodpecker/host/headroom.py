@@ -10,7 +10,7 @@ from pathlib import Path
 
 from woodpecker.core.disk_space import DiskSpace, headroom_of
 from woodpecker.host.direct_file import DataFile
-from woodpecker.host.permissions import fit_in
+from woodpecker.host.permissions import FILE_MODE, fit_in
 
 SET_ASIDE_FILE = "freeing-reserve"
 
@@ -40,7 +40,7 @@ def set_aside(directory: Path, size_bytes: int) -> None:
     if not size_bytes:
         path.unlink(missing_ok=True)
         return
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
     try:
         fit_in(fd, directory)
         if (held_bytes := os.fstat(fd).st_size) < size_bytes:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.host.direct_file import NO_ROOM, DataFile
-from woodpecker.host.permissions import fit_in
+from woodpecker.host.permissions import FILE_MODE, fit_in
 
 RESERVE_BYTES = 1 << 20
 ROOMY = 8  # a disk that has less than so many times as much free is left alone
@@ -61,7 +61,7 @@ class DiskReserve:
             free = self._free_bytes()
             if not was_there and free < ROOMY * RESERVE_BYTES:
                 return
-            fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
         except OSError:
             return
         fit_in(fd, self._path.parent)

@@ -10,6 +10,7 @@ from pyiceberg.io import FileIO, OutputFile
 from pyiceberg.io.pyarrow import BUFFER_SIZE, PyArrowFileIO
 
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.permissions import close_to_others
 from woodpecker.host.syncs import sync_file
 
 # pyarrow uploads in the background without a limit, so the copy waits after this many bytes.
@@ -44,6 +45,12 @@ def is_relative(location: str) -> bool:
         is_local(location)
         and not Path(location.removeprefix("file:").removeprefix("//")).is_absolute()
     )
+
+
+def close_local(location: str) -> None:
+    """Close a new table on this machine to other users, because pyiceberg follows only the umask."""
+    if is_local(location):
+        close_to_others(Path(PyArrowFileIO.parse_location(location)[2]))
 
 
 def sync_local(locations: Iterable[str], table_location: str) -> None:

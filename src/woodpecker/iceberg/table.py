@@ -27,7 +27,7 @@ from woodpecker.iceberg.files import Files
 from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
-from woodpecker.iceberg.storage import is_relative, sync_local, unbuffered, upload
+from woodpecker.iceberg.storage import close_local, is_relative, sync_local, unbuffered, upload
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 
@@ -167,6 +167,7 @@ class BlockingTable:
         except exceptions.TableAlreadyExistsError:
             return self._load()
         self._has_new_table = True
+        close_local(table.location())
         return table
 
     def refresh(self) -> Progress | None:

@@ -22,7 +22,7 @@ from typing import NoReturn
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.directories import make_directory, sync_directory
-from woodpecker.host.permissions import fit_in
+from woodpecker.host.permissions import FILE_MODE, fit_in
 from woodpecker.metadata.base import Record
 from woodpecker.metadata.sqlite_errors import translated
 from woodpecker.metadata.worker import Job, Outcome
@@ -233,7 +233,7 @@ def check_application(db: sqlite3.Connection, path: Path) -> bool:
 def _make_file(path: Path) -> None:
     """An empty file is a new database. What SQLite puts beside it later gets the same owner and rights."""
     with suppress(FileExistsError):
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
         fit_in(fd, path.parent)
         os.close(fd)
 

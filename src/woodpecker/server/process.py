@@ -19,7 +19,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from woodpecker import __version__
-from woodpecker.app.client import connect
+from woodpecker.app.client import check_for_server, connect
 from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
@@ -214,6 +214,7 @@ class Process(Generic[Facts]):
         if self._store is None:
             self._store = await self.patiently(lambda: self._connect().open())
             self.parts.push_async_callback(self._store.close)
+            await self.patiently(lambda: check_for_server(self.base.store, self.base.metadata))
             if self.base.http is not None:
                 watching = self._backups.watch(self._store.environment.catalog.store)
                 self.parts.push_async_callback(

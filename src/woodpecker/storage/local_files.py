@@ -22,7 +22,7 @@ from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.file_names import unmark_case
-from woodpecker.host.permissions import fit_directory, fit_in
+from woodpecker.host.permissions import DIRECTORY_MODE, FILE_MODE, fit_directory, fit_in
 from woodpecker.host.syncs import NoFullSync
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import BYTES_PER_TICK, begin_step
@@ -126,7 +126,7 @@ class Directories:
             parent = os.path.dirname(path)
             self.ensure(parent)
             with contextlib.suppress(FileExistsError):
-                os.mkdir(path)
+                os.mkdir(path, DIRECTORY_MODE)
             fit_directory(path)
             sync_directory(parent)  # also when it was there: its maker may not have got so far
         with self._lock:
@@ -147,7 +147,7 @@ class Directories:
             path = os.path.dirname(path)
         for new in reversed(missing):
             with contextlib.suppress(FileExistsError):
-                os.mkdir(new)
+                os.mkdir(new, DIRECTORY_MODE)
                 fit_directory(new)
             sync_directory(os.path.dirname(new))
         if not missing:
@@ -165,7 +165,7 @@ class TempFile:
         self._lock = threading.Lock()
         self._closed = False
         self.path = os.path.join(directory, TEMP_PREFIX + token)
-        self.fd = os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o666)
+        self.fd = os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, FILE_MODE)
         fit_in(self.fd, directory)
 
     def __enter__(self) -> Self:

@@ -428,6 +428,8 @@ def test_a_directory_that_may_not_be_written(open_directory: Path) -> None:
     cli = Cli(str(open_directory / "store"))
     cli.ok("log", "create", "x")
     cli.ok("doctor")  # loads what it needs: this Python may be closed to others
+    for path in open_directory.rglob("*"):
+        path.chmod(0o755 if path.is_dir() else 0o644)
     with _without_rights(open_directory / "store"):
         said = cli.fails(3, "log", "create", "y")
         examined = cli("doctor")

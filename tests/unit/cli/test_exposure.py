@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from woodpecker.host.exposure import others_can_read
+from woodpecker.host.permissions import others_can_read
 
 
 @pytest.mark.parametrize(

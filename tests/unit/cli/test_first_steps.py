@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
-from pathlib import Path
-
-import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
@@ -46,19 +42,3 @@ def test_all_commands_name_the_first_and_the_last_seq(tmp_path):
         ("export", "x", file),
     ):
         assert b"seq 0 .. 1" in cli.ok(*command), command
-
-
-@pytest.mark.deep
-def test_status_and_doctor_both_name_a_store_that_others_can_read():
-    # pytest's own directories are closed to others.
-    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
-        store = Path(directory) / "my store"
-        cli = served_once(store)
-        Path(directory).chmod(0o755)
-        store.chmod(0o755)
-        (need,) = cli.json("status")["needs"]
-        assert need["command"] == f"chmod o-rwx '{store}'"
-        assert cli.json("doctor")["needs"] == [need]
-        assert cli.ok("doctor").count(b"chmod o-rwx") == 1
-        store.chmod(0o700)
-        assert cli.json("status")["needs"] == []

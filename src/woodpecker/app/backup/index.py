@@ -20,6 +20,7 @@ from woodpecker.codec.records import digest_of
 from woodpecker.core.backup_catalog import Chunk
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.permissions import DIRECTORY_MODE, closed_opener
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import begin_step
@@ -101,12 +102,12 @@ class Index:
 
 def make_empty(directory: Path) -> None:
     try:
-        directory.parent.mkdir(parents=True, exist_ok=True)
+        directory.parent.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
         _refuse_place(directory.parent)
         if any(directory.parent.iterdir()):
             raise InvalidRequest(f"{directory.parent} is not empty: name a new directory")
         begin_step()
-        directory.mkdir()
+        directory.mkdir(DIRECTORY_MODE)
     except OSError as error:
         raise InvalidRequest(f"{directory} cannot be made: {error.strerror}") from error
 
@@ -206,7 +207,7 @@ def parse_index(data: bytes, where: str) -> Index:
 def write_index(path: Path, backup: Backup) -> None:
     part = path.with_suffix(".part")
     try:
-        with part.open("wb") as file:
+        with open(part, "wb", opener=closed_opener) as file:
             file.write(encode_index(backup))
             file.flush()
             sync_file(file.fileno())

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import os
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.app.store.marker import METADATA_KEY
@@ -10,6 +14,7 @@ from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
 from woodpecker.host.headroom import SET_ASIDE_FILE
+from woodpecker.host.permissions import close_to_others, others_can_read
 from woodpecker.host.system import refuse_on_windows
 from woodpecker.storage.local_mount import exists
 from woodpecker.storage.local_records import RECORD_SUFFIX
@@ -18,9 +23,13 @@ SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
 RESERVE_FILE = "metadata-reserve"
 _OWN_ENTRIES = {RESERVE_FILE, SET_ASIDE_FILE, OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
 _OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
+SQLITE_ENTRIES = (SQLITE_FILE, f"{SQLITE_FILE}-wal", f"{SQLITE_FILE}-shm")
+DATA_ENTRIES = (*SQLITE_ENTRIES, OBJECTS_DIR, BUFFER_DIR)
 _MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # A store has at least one of these.
 # A fresh file system has the first, and the Finder of macOS leaves the second.
 _OF_THE_SYSTEM = {"lost+found", ".DS_Store"}
+
+_log = logging.getLogger("woodpecker")
 
 
 def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
@@ -83,3 +92,38 @@ def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
         raise InvalidRequest(
             f"{path} cannot be written: check its owner and mode, or pass read_only=True"
         )
+
+
+def close_store(directory: Path, entries: Sequence[str]) -> None:
+    """Close an existing store, or its separate metadata, to other users where that is allowed [C1040].
+
+    A directory that also holds other things, or belongs to somebody else, keeps its mode. Only our
+    ``entries`` in it are closed then.
+    """
+    was_open = _open_entries(directory, entries)
+    with suppress(OSError):
+        is_only_ours = {path.name for path in directory.iterdir()} <= _OWN_ENTRIES | _OF_THE_SYSTEM
+        if not (is_only_ours and close_to_others(directory.resolve())):
+            for entry in was_open:
+                close_to_others(entry)
+    if was_open and not _open_entries(directory, entries):
+        _log.warning(
+            "other users of this machine could read the store in %s, which is now closed to them. "
+            "If a service uses it, run `woodpecker cluster secret --renew`",
+            directory,
+        )
+
+
+def refuse_open_store(directory: Path, entries: Sequence[str]) -> None:
+    """Raise InvalidRequest if other users can still read what ``close_store`` tried to close."""
+    if found := _open_entries(directory, entries):
+        raise InvalidRequest(
+            f"other users of this machine can read {found[0]}, and with it the messages or the "
+            "cluster's secret, but this process cannot change that: run "
+            f"`chmod o-rwx {shlex.join(str(one.resolve()) for one in found)}` as the owner, or "
+            "mount the file system with a mode that excludes them"
+        )
+
+
+def _open_entries(directory: Path, entries: Sequence[str]) -> list[Path]:
+    return [path for name in entries if others_can_read(path := directory / name)]

@@ -43,8 +43,6 @@ def doctor(ctx: typer.Context) -> None:
         print(url_of(session))
         for check in found.checks:
             print(f"  {MARKS[check.ok]}  {check.name:<18}  {check.detail}")
-        # One of the checks above has already named a directory that others can read.
-        others = [need for need in needs if not need["command"].startswith("chmod ")]
-        print(advice, *need_lines(others), sep="\n")
+        print(advice, *need_lines(needs), sep="\n")
     if not found.is_usable:
         raise typer.Exit(UNUSABLE)

@@ -27,9 +27,9 @@ from woodpecker.cli.common.session import Session
 from woodpecker.client.client import Client
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.host.exposure import others_can_read
 from woodpecker.host.filesystems import is_local
 from woodpecker.host.home import expanded
+from woodpecker.host.permissions import others_can_read
 from woodpecker.rpc.credentials import SCHEME, nodes_of
 from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.runtime import SystemRuntime
@@ -62,12 +62,6 @@ async def examine(session: Session) -> Findings:
     else:
         refuse_directory_on_windows()
         path = Path(settings.path)
-        if await run_limited(str(path), lambda: others_can_read(path)):
-            text = (
-                "other users of this machine can read its data, including the cluster's "
-                "secret: run chmod o-rwx on it"
-            )
-            found.add("store", ok=None, detail=text)
         scratch = await run_limited(str(path), lambda: probe_directory(path, found))
         if scratch is None:
             return found

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.cluster.audit import note
-from woodpecker.cli.common.exposure import warn_of_readable_secret
 from woodpecker.cli.common.output import print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import NotFound
@@ -72,8 +71,6 @@ async def _work(client: Client, *, demand: bool, renew: bool) -> str:
     if demand:
         await access.change(with_demand)
         await note(client, "the cluster's secret is demanded")
-    if demand or renew:
-        warn_of_readable_secret(client.environment.catalog.store.url)
     return (await access.load()).secrets[0]
 
 

@@ -12,7 +12,6 @@ import typer
 
 from woodpecker.cli.cluster.audit import note
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.exposure import warn_of_readable_secret
 from woodpecker.cli.common.output import print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
@@ -116,7 +115,6 @@ def add(
         await note(
             client, f"user {name} is added, or has a new key; granted: {rights or 'nothing'}"
         )
-        warn_of_readable_secret(client.environment.catalog.store.url)
         await warn_of_unmatched(session, client, before, after := await records.load())
         return key, before, after
 
@@ -169,7 +167,6 @@ def password(
         rules = await access_of(client).set_password(name, chosen)
         await note(client, f"user {name} has a new password")
         await access_of(client).wait_until_known()
-        warn_of_readable_secret(client.environment.catalog.store.url)
         return before, rules
 
     before, rules = session.with_client(work)

@@ -15,6 +15,7 @@ import msgspec
 from woodpecker.cli.common.output import counted
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.locks import try_lock
+from woodpecker.host.permissions import DIRECTORY_MODE
 from woodpecker.host.ports import HOST, PORTS, free_port, is_free, reserve
 from woodpecker.host.programs import (
     HOW_TO_GET_ETCD,
@@ -242,7 +243,7 @@ def _claim_ports(directory: Path, layout: Layout) -> None:
 def held(directory: Path) -> Iterator[None]:
     """One cluster command per directory. Raises: Unavailable, InvalidRequest: it cannot be made."""
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     except OSError as error:
         raise InvalidRequest(
             f"--dir {directory} cannot be made: {error.strerror}; name another directory"
@@ -374,7 +375,7 @@ def _weed(directory: Path, ports: dict[str, int]) -> Program:
     program = find_weed()
     assert program is not None
     data, users = directory / "s3", directory / "s3.json"
-    data.mkdir(exist_ok=True)
+    data.mkdir(DIRECTORY_MODE, exist_ok=True)
     users.write_text(ANYBODY)
     return Program(
         name="s3",

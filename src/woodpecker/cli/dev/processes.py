@@ -17,6 +17,7 @@ from woodpecker.cli.dev.layout import Program
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import signal_when_orphaned
 from woodpecker.host.direct_http import open_directly
+from woodpecker.host.permissions import DIRECTORY_MODE
 from woodpecker.runtime.runtime import SystemRuntime
 
 START_TIMEOUT_S, STOP_TIMEOUT_S = 60.0, 15.0
@@ -41,7 +42,7 @@ class Child:
     @classmethod
     async def start(cls, program: Program, directory: Path) -> Child:
         """Start it; does not wait until it serves. Raises: Unavailable."""
-        program.log.parent.mkdir(exist_ok=True)
+        program.log.parent.mkdir(DIRECTORY_MODE, exist_ok=True)
         try:
             with program.log.open("ab") as log:
                 process = await asyncio.create_subprocess_exec(

@@ -18,7 +18,6 @@ from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
     from woodpecker.app.backup.place import BackupRepository
-    from woodpecker.client.client import Client
     from woodpecker.client.export import ExportReport
 
 T = TypeVar("T")
@@ -83,13 +82,6 @@ def warn_of(caveat: str) -> None:
     """Say why a backup is not one moment of the service, if it is not."""
     if caveat:
         warn(f"warning: {caveat}")
-
-
-async def needs_login(client: Client) -> bool:
-    """Return whether the service admits only users and those who know the cluster's secret."""
-    from woodpecker.app.streaming import access_of
-
-    return not (await access_of(client).load()).is_open
 
 
 class Reports(Progress):

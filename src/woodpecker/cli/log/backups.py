@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.exposure import warn_if_readable
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
@@ -25,7 +23,6 @@ from woodpecker.cli.log.backup_common import (
     Reports,
     Where,
     facts,
-    needs_login,
     path_of,
     refuse_without_place,
     warn_of,
@@ -89,11 +86,8 @@ def backup(
 
     async def work(client: Client) -> None:
         from woodpecker.app.backup import back_up
-        from woodpecker.app.backup.index import INDEX
 
         warn_of((await back_up(client, path, reports.take, meter=reports.meter)).caveat)
-        if await needs_login(client):
-            warn_if_readable(path / INDEX, shlex.quote(str(path)))
 
     with Reports(ctx.obj) as reports:
         copying(ctx.obj, work)
@@ -102,21 +96,15 @@ def backup(
 
 def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: bool) -> None:
     from woodpecker.app import backup as backups
-    from woodpecker.codec.backup_place import chunk_key
 
     listed: list[tuple[str, Finished]] = []
 
     async def work(client: Client) -> None:
         async with backups.open_place(url, creates=True) as place:
-            try:
-                await backups.back_up_to(
-                    client, place, reports.take, is_full=is_full, meter=reports.meter,
-                    on_listed=lambda made: listed.append((place.url, made)),
-                )  # fmt: skip
-            finally:
-                index = place.objects.local_path(chunk_key(listed[0][1].index)) if listed else None
-                if index is not None and await needs_login(client):
-                    warn_if_readable(index, shlex.quote(str(index.parents[2])))
+            await backups.back_up_to(
+                client, place, reports.take, is_full=is_full, meter=reports.meter,
+                on_listed=lambda made: listed.append((place.url, made)),
+            )  # fmt: skip
 
     incomplete, reports = None, Reports(session)
     try:

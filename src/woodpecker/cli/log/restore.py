@@ -9,14 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.common.exposure import warn_of_readable_secret
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.backup_common import (
     Reports,
     Where,
     facts,
-    needs_login,
     path_of,
     refuse_without_place,
     warn_of,
@@ -119,8 +117,6 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
         with Reports(session) as reports:
             await restore_all(client, source, reports.take, choices, meter=reports.meter)
         count = len(await client.list_logs())
-        if await needs_login(client):
-            warn_of_readable_secret(client.environment.catalog.store.url)
     result = reports.all if backup is None else {"backup": backup, "logs": reports.all}
     session.report(result, f"{done}: {counted(count, 'log')}")
 

@@ -21,7 +21,7 @@ from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.host.directories import make_directory, sync_directory
 from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, SHARED_FILE_SYSTEMS, file_system_of
 from woodpecker.host.machine import boot_id
-from woodpecker.host.permissions import fit_in
+from woodpecker.host.permissions import FILE_MODE, fit_in
 from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 
@@ -147,7 +147,7 @@ class BufferDirectory:
                     f"{self.path} is not a buffer directory: {name} is missing"
                 ) from None
         fresh = self.path / f"{name}.{self._runtime.token()}"
-        fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
+        fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
         fit_in(fd, self.path)
         try:
             os.write(fd, self._runtime.token().encode() + b"\n")

@@ -19,7 +19,7 @@ from pathlib import Path
 from zlib import crc32
 
 from woodpecker.core.file_rules import Position
-from woodpecker.host.permissions import fit_in
+from woodpecker.host.permissions import FILE_MODE, fit_in
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -76,7 +76,7 @@ class SideFile:
     @classmethod
     def create(cls, path: Path, owner: SideFileOwner) -> SideFile:
         """Create the file. It is durable once its directory is synced too. Raises: OSError."""
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
         fit_in(fd, path.parent)
         try:
             header = _pack_header(owner)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Collection, Iterator, Sequence
 
 from woodpecker.core.durability import writable_journals
@@ -33,7 +32,6 @@ class Survey:
     rules: Rules | None = None
     token_prefixes: set[str] | None = None
     holds: Sequence[RecoveryHold] = ()
-    readable_directory: str = ""  # the store's, if other users of this machine can read it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,9 +67,6 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
     found += [Need(level=PROBLEM, text=one.text, command=one.command) for one in survey.holds]
     found += [*seen.gaps, *seen.of_mirrors, *survey.open_ports]
-    if directory := survey.readable_directory:
-        text = f"Other users of this machine can read {directory}, including the cluster's secret."
-        found.append(Need(level=NOTICE, text=text, command=f"chmod o-rwx {shlex.quote(directory)}"))
     if seen.backup_ms == 0:
         found.append(
             Need(level=NOTICE, text="No good backup is left.", command="woodpecker docs recovery")

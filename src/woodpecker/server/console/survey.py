@@ -6,20 +6,16 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair.holds import find_holds
 from woodpecker.client.client import Client
 from woodpecker.errors import WoodpeckerError
-from woodpecker.host.exposure import others_can_read
 from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.waves import both
 from woodpecker.server.console.answers import Need
 from woodpecker.server.console.findings import Survey
 from woodpecker.server.console.open_ports import open_ports
-from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import published_prefixes
 from woodpecker.streaming.core.records import NodeRecord
@@ -50,15 +46,7 @@ async def survey_store(store: Client) -> Survey:
     rules, (reason, holds) = await both(
         access_of(store).load(), both(stop_reason(store), find_holds(store.environment))
     )
-    directory = await _readable_directory(store.environment.url)
-    return Survey(stop_reason=reason, rules=rules, holds=holds, readable_directory=directory)
-
-
-async def _readable_directory(url: str) -> str:
-    if not url.startswith("file:"):
-        return ""
-    path = Path(parse_store_url(url).path)
-    return str(path) if await run_limited(url, lambda: others_can_read(path)) else ""
+    return Survey(stop_reason=reason, rules=rules, holds=holds)
 
 
 def with_members(
