@@ -78,4 +78,4 @@ def _print(text: str) -> None:
     from rich.console import Console
     from rich.markdown import Markdown
 
-    Console().print(Markdown(text))
+    Console(file=getattr(sys.stdout, "terminal", sys.stdout)).print(Markdown(text))

@@ -10,7 +10,8 @@ import io
 import logging
 import os
 import sys
-from typing import Annotated, Any, cast
+from contextlib import redirect_stdout
+from typing import Annotated, Any, TextIO, cast
 
 import typer
 from typer.core import TyperGroup
@@ -19,7 +20,6 @@ from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
-from woodpecker.errors import NotFound
 from woodpecker.host.system import print_in_utf8
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
@@ -61,12 +61,7 @@ class Commands(TyperGroup):
 
     def invoke(self, ctx: Any) -> object:  # noqa: ANN401
         with guarded(ctx.meta[TYPED]):
-            try:
-                return super().invoke(ctx)
-            except NotFound as error:
-                if ctx.obj is not None:
-                    ctx.obj.explain_missing_store(error)
-                raise
+            return super().invoke(ctx)
 
 
 app = typer.Typer(
@@ -111,6 +106,10 @@ def _globals(
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         # A name that the terminal cannot show must not fail a command that has done its work.
         sys.stdout.reconfigure(errors="backslashreplace")
+    if sys.stdout is not None and sys.stdout.isatty():
+        from woodpecker.cli.common.terminal import EscapedText
+
+        ctx.with_resource(redirect_stdout(cast("TextIO", EscapedText(sys.stdout))))
     assert logging.lastResort is not None
     logging.getLogger("woodpecker").addHandler(logging.lastResort)  # warnings go to stderr
     ctx.obj = Session({"store": store, "metadata": metadata, "buffer": buffer, "output": output})

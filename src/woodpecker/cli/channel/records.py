@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from woodpecker.cli.common.documents import decode, text_pairs
+from woodpecker.cli.common.output import escape_controls
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.client.queues.worker import SharedMessage
@@ -59,7 +60,7 @@ def as_object(message: Message | TickSignal, partition: int = 0) -> dict[str, An
 
 def line_of(message: Message | TickSignal, partition: int = 0) -> bytes:
     """A message or signal as a line."""
-    return msgspec.json.encode(as_object(message, partition)) + b"\n"
+    return escape_controls(msgspec.json.encode(as_object(message, partition))) + b"\n"
 
 
 def message_from_json(line: bytes, number: int) -> Message:

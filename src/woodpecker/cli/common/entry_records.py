@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from woodpecker.cli.common.documents import decode, text_pairs
+from woodpecker.cli.common.output import escape_controls
 from woodpecker.client.batch import Batch
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.codec.columns import Headers
@@ -30,7 +31,7 @@ _encode = msgspec.json.Encoder().encode_lines
 
 def lines_of(batch: Batch) -> bytes:
     """The entries of a batch, a line each."""
-    return _encode([as_object(entry) for entry in batch])
+    return escape_controls(_encode([as_object(entry) for entry in batch]))
 
 
 def as_object(entry: Entry) -> dict[str, Any]:

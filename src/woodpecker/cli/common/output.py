@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,12 +12,22 @@ from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.text import counted as counted  # noqa: PLC0414  commands take it from here
 from woodpecker.core.text import one_line, visible
 
+_C1 = re.compile(rb"\xc2[\x80-\x9f]")
+
 
 def print_json(value: object) -> None:
     """One JSON document on one line; dataclasses become objects, bytes base64."""
     import msgspec
 
-    sys.stdout.write(msgspec.json.encode(value).decode() + "\n")
+    sys.stdout.write(escape_controls(msgspec.json.encode(value)).decode() + "\n")
+
+
+def escape_controls(json: bytes) -> bytes:
+    """Escape DEL and the C1 controls, which JSON allows in strings but terminals may obey."""
+    if b"\xc2" not in json and b"\x7f" not in json:
+        return json
+    json = json.replace(b"\x7f", b"\\u007f")
+    return _C1.sub(lambda found: b"\\u%04x" % found[0][1], json)
 
 
 def warn(text: str) -> None:
