@@ -102,12 +102,31 @@ def test_who_names_no_store_learns_how_to_name_it(args) -> None:
     assert "--store" in done.stderr and "woodpecker up" in done.stderr
 
 
-@pytest.mark.parametrize("line", ["status", "log list", "quota list", "user list"])
-def test_a_command_says_that_an_address_does_not_replace_the_store(line) -> None:
+@pytest.mark.parametrize("has_default_store", [False, True])
+@pytest.mark.parametrize(
+    "line",
+    ["status", "log list", "log create x", "quota list", "user add x", "backup copy", "repair",
+     "ui", "log delete trial --yes"],
+)  # fmt: skip
+def test_a_command_says_that_an_address_does_not_replace_the_store(
+    line, has_default_store, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    if has_default_store:
+        Cli(None).ok("log", "create", "trial")
     done = CliRunner().invoke(app, line, env={"WOODPECKER_STREAMING_ADDRESS": "127.0.0.1:1"})
     assert done.exit_code == 4
     assert "needs the store even though" in done.stderr and "--store" in done.stderr
     assert "create" not in done.stderr
+
+
+@pytest.mark.parametrize("line", ["group list", "transaction list", "channel verify c"])
+def test_the_default_store_does_not_lead_to_another_service(line, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    Cli(None).ok("log", "create", "trial")
+    monkeypatch.setenv("WOODPECKER_STREAMING_ADDRESS", "127.0.0.1:1")
+    assert "store is not known" in Cli(None).fails(4, *line.split())
 
 
 @pytest.mark.integration

@@ -23,6 +23,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NO_STORE = "there is no Woodpecker store"
+_SELECT = "select it with --store or WOODPECKER_STORE"
+NOT_SELECTED = (
+    "this command needs the store even though WOODPECKER_STREAMING_ADDRESS (streaming.address) "
+    f"is set, and does not assume the default one: {_SELECT}"
+)
 
 
 @dataclass(slots=True)
@@ -45,8 +50,16 @@ class Session:
         return self.config["output"] == "json"
 
     @property
+    def has_store(self) -> bool:
+        """Whether a store is selected. The default store may belong to another service than the address."""
+        is_default = self.config.source("store") == "default"
+        return not is_default or self.config["streaming.address"] is None
+
+    @property
     def store(self) -> str:
-        """URL or directory of the store."""
+        """URL or directory of the store. Raises: NotFound: only a service's address is given."""
+        if not self.has_store:
+            raise NotFound(NOT_SELECTED)
         return str(self.config["store"])
 
     @property
@@ -103,15 +116,6 @@ class Session:
             tls_key=self.config.text("tls_key"),
             zone=self.config.text("zone"),
         )
-
-    def explain_missing_store(self, error: NotFound) -> None:
-        """Raises: NotFound: ``error`` is about a missing store, and the service's address is set."""
-        if str(error).startswith(NO_STORE) and self.config.text("streaming.address") is not None:
-            with needing_the_store(
-                "this command needs the store even though WOODPECKER_STREAMING_ADDRESS "
-                "(streaming.address) is set: select it with --store or WOODPECKER_STORE"
-            ):
-                raise error
 
     def writable(self) -> None:
         """Raises: InvalidRequest: the settings say ``read_only``."""
@@ -184,6 +188,8 @@ def needing_the_store(reason: str) -> Iterator[None]:
     try:
         yield
     except NotFound as error:
+        if str(error) == NOT_SELECTED:
+            raise NotFound(f"{reason}; the service's store is not known, so {_SELECT}") from error
         if str(error).startswith(NO_STORE):
             # The advice to create a store would mislead, because the service has one.
             missing = str(error).rpartition(": ")[0]
