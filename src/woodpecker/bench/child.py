@@ -10,20 +10,20 @@ from pathlib import Path
 from woodpecker.app.client import connect
 from woodpecker.bench import sink
 from woodpecker.bench.payloads import Payloads
-from woodpecker.bench.processes import METADATA
+from woodpecker.bench.processes import METADATA, STORE
 from woodpecker.client.client import Client
 from woodpecker.errors import Overloaded
 from woodpecker.host.machine import now
 
 
-def _connect(url: str) -> Client:
-    return connect(url, metadata=os.environ.get(METADATA) or None, background=False)
+def _connect() -> Client:
+    return connect(os.environ[STORE], metadata=os.environ.get(METADATA) or None, background=False)
 
 
-async def follow(url: str, log: str, count: int) -> None:
+async def follow(log: str, count: int) -> None:
     """Print when each of ``count`` entries came, at the end."""
     arrivals: list[tuple[int, float]] = []
-    async with _connect(url) as client:
+    async with _connect() as client:
         print("ready", flush=True)
         async for batch in (await client.open_log(log)).read_batches(follow=True):
             moment = now()
@@ -33,9 +33,9 @@ async def follow(url: str, log: str, count: int) -> None:
     print("\n".join(f"{seq} {moment!r}" for seq, moment in arrivals), flush=True)
 
 
-async def write(url: str, log: str, volume_bytes: int, size: int, in_flight: int) -> None:
+async def write(log: str, volume_bytes: int, size: int, in_flight: int) -> None:
     """Write durably, say so, and wait to be killed."""
-    async with _connect(url) as client:
+    async with _connect() as client:
         handle = await client.create_log(
             log, segment_max_bytes=16 << 30, segment_max_blocks=1_000_000
         )
@@ -55,15 +55,15 @@ async def write(url: str, log: str, volume_bytes: int, size: int, in_flight: int
 
 
 def main(argv: list[str]) -> None:
-    """``follow URL LOG COUNT``, ``write URL LOG BYTES SIZE IN_FLIGHT`` or ``sink FILE``."""
+    """``follow LOG COUNT``, ``write LOG BYTES SIZE IN_FLIGHT`` or ``sink FILE``."""
     match argv:
-        case ["follow", url, log, count]:
-            asyncio.run(follow(url, log, int(count)))
+        case ["follow", log, count]:
+            asyncio.run(follow(log, int(count)))
         case ["sink", path]:
             print("ready", flush=True)
             sink.serve(Path(path))
-        case ["write", url, log, volume, size, in_flight]:
-            asyncio.run(write(url, log, int(volume), int(size), int(in_flight)))
+        case ["write", log, volume, size, in_flight]:
+            asyncio.run(write(log, int(volume), int(size), int(in_flight)))
         case _:
             sys.exit(f"unknown: {argv}")
 

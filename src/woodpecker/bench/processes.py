@@ -15,6 +15,7 @@ from typing import IO
 from woodpecker.errors import Unavailable
 from woodpecker.host.children import signal_when_orphaned
 from woodpecker.host.ports import HOST, free_port
+from woodpecker.storage.url import without_secrets
 
 __all__ = ["HOST", "child", "child_environment", "end", "free_port", "kill", "running", "serving"]
 
@@ -23,13 +24,28 @@ LINE_LIMIT_BYTES = 64 << 20
 START_TIMEOUT_S, TRY_S = 60.0, 0.05
 STOP_TIMEOUT_S = 10.0
 TAIL_BYTES = 1500
-METADATA = "BENCH_METADATA"  # a variable, because the URL may contain a password
+STORE, METADATA = "BENCH_STORE", "BENCH_METADATA"  # variables, because URLs may contain keys
+_URL_VARIABLES = {
+    f"--{name}": f"WOODPECKER_{name.upper()}" for name in ("store", "metadata", "buffer")
+}
 
 
 def child_environment() -> dict[str, str]:
     """This environment, in which a child finds the same Woodpecker."""
     path = os.pathsep.join(filter(None, [_SOURCE, os.environ.get("PYTHONPATH", "")]))
     return {**os.environ, "PYTHONPATH": path}
+
+
+def without_keys(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """Move a command's URLs into variables if one may hold a key, because arguments are public."""
+    places = {word: at for at, word in enumerate(argv[:-1]) if word in _URL_VARIABLES}
+    urls = {_URL_VARIABLES[flag]: argv[at + 1] for flag, at in places.items()}
+    if "woodpecker" not in argv or all(without_secrets(url) == url for url in urls.values()):
+        return list(argv), {}
+    moved = {at + step for at in places.values() for step in (0, 1)}
+    # Inherited metadata and buffers belong to another store.
+    urls = dict.fromkeys(_URL_VARIABLES.values(), "") | urls
+    return [word for at, word in enumerate(argv) if at not in moved], urls
 
 
 def end_with_parent() -> None:
@@ -46,11 +62,12 @@ async def running(
     env: Mapping[str, str] | None = None,
 ) -> AsyncIterator[Process]:
     """Start a helper program, and kill it at the end. ``env`` is added to its environment."""
+    argv, urls = without_keys(argv)
     process = await asyncio.create_subprocess_exec(
         *argv,
         stdin=stdin,
         stdout=stdout,
-        env={**child_environment(), **(env or {})},
+        env={**child_environment(), **urls, **(env or {})},
         limit=LINE_LIMIT_BYTES,
         preexec_fn=end_with_parent,
     )
@@ -70,10 +87,10 @@ async def killed_at_the_end(process: Process) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def child(*args: str, metadata: str | None = None) -> AsyncIterator[Process]:
+async def child(*args: str, store: str = "", metadata: str | None = None) -> AsyncIterator[Process]:
     """Run ``bench.child`` with ``args``, and yield it once it is ready."""
     argv = [sys.executable, "-m", "woodpecker.bench.child", *args]
-    async with running(argv, env={METADATA: metadata or ""}) as process:
+    async with running(argv, env={STORE: store, METADATA: metadata or ""}) as process:
         assert process.stdout is not None
         if await process.stdout.readline() != b"ready\n":
             raise Unavailable(f"the second process of the bench ended early: {args}")
@@ -94,13 +111,14 @@ async def serving(
 
     Raises: Unavailable: it does not start.
     """
+    argv, urls = without_keys(argv)
     with log.open("wb") as output:
         process = await asyncio.create_subprocess_exec(
             *argv,
             stdin=DEVNULL,
             stdout=PIPE if port is None else output,
             stderr=output,
-            env=child_environment(),
+            env=child_environment() | urls,
             preexec_fn=end_with_parent,
             start_new_session=True,
         )

@@ -32,7 +32,7 @@ async def run(target: Target, wanted: OpenPlan, say: Say) -> list[Row]:
         name = f"bench-open-{number}"
         say(f"open {number + 1} of {wanted.repeats}: writing {size_text(wanted.volume_bytes)}")
         arguments = (str(wanted.volume_bytes), str(wanted.size), str(wanted.in_flight))
-        async with child("write", target.url, name, *arguments, metadata=target.metadata):
+        async with child("write", name, *arguments, store=target.url, metadata=target.metadata):
             pass
         files = _data_files(target)
         forget_cache(files)

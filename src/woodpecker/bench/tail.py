@@ -70,7 +70,7 @@ async def _follow_there(
     target: Target, log: Log, wanted: TailPlan
 ) -> tuple[dict[int, float], dict[int, float]]:
     async with child(
-        "follow", target.url, log.name, str(wanted.count + 1), metadata=target.metadata
+        "follow", log.name, str(wanted.count + 1), store=target.url, metadata=target.metadata
     ) as process:
         assert process.stdout is not None
         acknowledged = await _append(log, wanted)

@@ -28,7 +28,7 @@ from woodpecker.core.text import decode_text, named, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded, home_of
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.storage.url import nearest
+from woodpecker.storage.url import nearest, without_secrets
 
 __all__ = ["SETTINGS", "Config", "Setting", "Value", "bounds_text", "load", "parse_option"]
 
@@ -383,6 +383,6 @@ def _check_together(chosen: dict[str, Chosen]) -> None:
     mode = chosen["log.mode"]
     if mode.value == "file" and has_scheme and buffer is None:
         raise InvalidRequest(
-            f"log.mode=file ({mode.source}) contradicts store={store} ({chosen['store'].source}): a "
-            "bucket needs buffer=file:///dir for open segments"
+            f"log.mode=file ({mode.source}) contradicts store={without_secrets(store)} "
+            f"({chosen['store'].source}): a bucket needs buffer=file:///dir for open segments"
         )

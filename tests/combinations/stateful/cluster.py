@@ -157,7 +157,7 @@ class Cluster:
             has_service=True,
             registry=None,
             gate=lambda: SimpleNamespace(is_open=True),
-            options=(),
+            places={},
             access=Access(),
         )
         self._console = Backend(view, self.application.runtime)

@@ -77,7 +77,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
             has_service=await service.answers(),
             registry=None,
             gate=OwnerOnly,
-            options=_options(session),
+            places={name: session.config.text(name) for name in ("store", "metadata", "buffer")},
             access=session.access,
             schema_registry=configured(session.config.text),
         )
@@ -125,9 +125,3 @@ class _Service:
         except (Unavailable, InvalidRequest):  # InvalidRequest: gRPC is not installed
             return False
         return True
-
-
-def _options(session: Session) -> tuple[str, ...]:
-    """Of a command that means the same store."""
-    given = {name: session.config.text(name) for name in ("store", "metadata", "buffer")}
-    return tuple(word for name, value in given.items() if value for word in (f"--{name}", value))

@@ -55,7 +55,7 @@ WORDS = {
     "or buffer= with": "or --buffer with",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
-# A usage error repeats what was typed, which may be a URL with a key or a password.
+# An error may repeat what was typed, which may be a URL with a key or a password.
 _SECRETS = re.compile(
     r"(?:(?<=secret_access_key=)|(?<=session_token=)|(?<=account_key=)|(?<=sas_token=))[^&\s')]+"
     r"|(?<=://)[^/\s]+(?=@)"
@@ -88,7 +88,7 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         if usage.is_help(error):
             print(error)
         else:
-            _say(_SECRETS.sub("...", usage.told(error, typed)))
+            _say(usage.told(error, typed))
         raise typer.Exit(USAGE) from None
     except (KeyboardInterrupt, Terminated) as error:
         if Debug.on:
@@ -117,7 +117,7 @@ def in_shell_words(error: BaseException) -> str:
 def _say(line: str) -> None:
     if Debug.on:
         traceback.print_exc()
-    print(f"woodpecker: {visible(line)}", file=sys.stderr)
+    print(f"woodpecker: {visible(_SECRETS.sub('...', line))}", file=sys.stderr)
 
 
 def drop_stdout() -> None:

@@ -96,6 +96,6 @@ async def _on_record(session: Session) -> list[tuple[str, int]]:
     found = [address for addresses in members.values() for address in addresses]
     if not found:
         raise Unavailable(
-            f"the service on {session.store} has no Kafka port: see `woodpecker up --kafka`"
+            f"the service on {env.url} has no Kafka port: see `woodpecker up --kafka`"
         )
     return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
@@ -45,7 +45,7 @@ class View:
         has_service: False if the console shows a store without a service.
         registry: this process's metrics, or None.
         gate: returns the access policy. It is called for every check.
-        options: the command-line options that name the same store, such as ``--store URL``.
+        places: the settings ``store``, ``metadata`` and ``buffer``, for commands on the same store.
         access: the credentials for reaching the store's nodes.
         may_change: whether the console may make changes.
         hosts: the host names under which the console may be opened, besides localhost.
@@ -59,7 +59,7 @@ class View:
     has_service: bool
     registry: CollectorRegistry | None
     gate: Callable[[], AccessPolicy]
-    options: tuple[str, ...]
+    places: Mapping[str, str | None]
     access: Access
     may_change: bool = False
     hosts: frozenset[str] = frozenset()

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 
 from woodpecker.errors import Unavailable
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.credentials import Access
 from woodpecker.server.console.backend import View
 
 LIMIT_S = 25.0
@@ -27,8 +26,8 @@ class Ran:
 async def run(view: View, words: Sequence[str]) -> Ran:
     """Run a command and wait for it. Raises: Unavailable: it took too long and was killed."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "woodpecker", *view.options, *words,
-        env={**os.environ, **_environ_of(view.access)}, stdin=asyncio.subprocess.DEVNULL,
+        sys.executable, "-m", "woodpecker", *words,
+        env={**os.environ, **_environ_of(view)}, stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
     )  # fmt: skip
     try:
@@ -44,7 +43,13 @@ async def run(view: View, words: Sequence[str]) -> Ran:
     return Ran(code=process.returncode or 0, out=out, said=said.decode(errors="replace").strip())
 
 
-def _environ_of(access: Access) -> dict[str, str]:
+def _environ_of(view: View) -> dict[str, str]:
+    """URLs may hold keys, and every user of the machine can read a process's arguments."""
+    access = view.access
+    # An empty value cancels an inherited variable, which may have been set for another store.
+    places = {f"WOODPECKER_{name.upper()}": url or "" for name, url in view.places.items()}
     files = {"SECRET_FILE": access.secret_file, "TLS_CA": access.tls_ca}
     files |= {"TLS_CERT": access.tls_cert, "TLS_KEY": access.tls_key}
-    return {f"WOODPECKER_{name}": str(path) for name, path in files.items() if path is not None}
+    return places | {
+        f"WOODPECKER_{name}": str(path) for name, path in files.items() if path is not None
+    }

@@ -403,14 +403,13 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
 
     base = process.base
     assert base.http is not None
-    named = {"--store": base.store, "--metadata": base.metadata, "--buffer": base.buffer}
     view = View(
         store=process.store,
         connect=role.connect_to_all,
         has_service=True,
         registry=process.registry,
         gate=role.gate,
-        options=tuple(word for name, value in named.items() if value for word in (name, value)),
+        places={"store": base.store, "metadata": base.metadata, "buffer": base.buffer},
         access=base.access,
         may_change=role.may_change,
         hosts=role.console_hosts,
