@@ -127,7 +127,7 @@ class History:
             del self.logs[name]
             return
         log = await self.store.open_log(name)
-        await log.trim(await log.tail(), hold=self.chance.random() < 0.5)
+        await log.trim(await log.tail(), force=self.chance.random() >= 0.5)
         await self.store.run_background(name)
         earliest = await log.earliest()
         self.logs[name] = {seq: one for seq, one in self.logs[name].items() if seq >= earliest}

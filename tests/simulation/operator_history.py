@@ -139,7 +139,7 @@ class History(Story):
     async def trim_ledger(self):
         start = max(self.ledger_end - 2, 0)
         async with self.cluster.store() as store:
-            await (await store.open_log("ledger")).trim(start)
+            await (await store.open_log("ledger")).trim(start, force=True)
         self.ledger = {seq: one for seq, one in self.ledger.items() if seq >= start}
 
     async def _alter_ledger(self, **options):

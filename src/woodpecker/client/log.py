@@ -338,23 +338,23 @@ class Log:
     # --- maintenance ---
 
     async def trim(
-        self, before: int, *, dry_run: bool = False, hold: bool = False
+        self, before: int, *, dry_run: bool = False, force: bool = False
     ) -> retention.TrimReport:
         """Remove all entries below the seq ``before``. Their space is freed in the background.
 
-        Without ``hold``, a trim past a replica's newest snapshot loses that replica's state. The
-        report names such replicas, and the call logs an error for each.
+        The trim stops at the lowest cursor, so it keeps what a reader, a replica's snapshots or a
+        running backup still need. The report's ``held_by`` then names that cursor.
 
         Args:
             before: The first seq to keep.
             dry_run: Report what would be removed, and change nothing.
-            hold: Keep the entries that any cursor or snapshot needs. Without ``hold``, the trim
-                ignores cursors, and reading from a cursor below ``before`` then raises
-                ``OutOfRange``.
+            force: Pass all cursors. Reading from one below ``before`` then raises ``OutOfRange``,
+                and a replica whose newest snapshot lies below it loses its state. The report names
+                such replicas, and the call logs an error for each.
         Raises:
             InvalidRequest: ``before`` is not a seq, or a service keeps its data in the log.
             OutOfRange: ``before`` is beyond the tail.
-            Conflict: With ``hold``, other trims or cursors kept interfering. Try again.
+            Conflict: Other trims or cursors kept interfering. Try again.
         """
         if not dry_run:
             self._check_writable()
@@ -365,7 +365,7 @@ class Log:
             self.log_id,
             before=before,
             dry_run=dry_run,
-            hold=hold,
+            force=force,
             checks_snapshots=True,
         )
 

@@ -29,6 +29,7 @@ from woodpecker.core import holds
 from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.retention import clocks_agree, is_expired, span_of
+from woodpecker.core.snapshots import CURSOR_PREFIX
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -62,7 +63,7 @@ class TrimReport:
         trim_point: The first seq that can be read afterwards.
         entries: The number of removed entries.
         segments, bytes: The number and size of the segments that are removed completely.
-        held_by: The cursor that limited a trim with ``hold=True``, if any.
+        held_by: The cursor at which the trim stopped, if any. A forced trim stops at none.
         dry_run: Whether this was a dry run.
         useless_snapshots: The snapshots that lose entries which follow them.
         stranded_replicas: The names of the replicas that cannot start afterwards, because no
@@ -87,7 +88,7 @@ async def trim(
     log_id: str,
     *,
     before: int,
-    hold: bool = False,
+    force: bool = False,
     dry_run: bool = False,
     ignoring: Ignoring = None,
     checks_snapshots: bool = False,
@@ -95,15 +96,15 @@ async def trim(
     """Drop all entries below seq ``before``.
 
     Args:
-        hold: stop at the lowest cursor. Without it, cursors are ignored.
+        force: ignore cursors, instead of stopping at the lowest.
         dry_run: report what would be removed, and change nothing.
-        ignoring: with ``hold``, decides from a cursor's name whether to ignore it anyway.
+        ignoring: decides from a cursor's name whether to ignore it anyway.
         checks_snapshots: also report what the trim means for the log's replicas.
     Raises:
         InvalidRequest: ``before`` is not a seq.
         OutOfRange(tail=): ``before`` is beyond the tail.
         NotFound: there is no such log.
-        Conflict: with ``hold``, every attempt collided with retention. Try again.
+        Conflict: without ``force``, every attempt collided with retention. Try again.
         Unavailable, and other errors of the store.
     """
     if isinstance(before, bool) or not isinstance(before, int) or before < 0:
@@ -115,19 +116,26 @@ async def trim(
             f"log {name!r} cannot be trimmed before seq {before}: its tail is {visible}",
             tail=visible,
         )
-    target, holder = await _held(env, manifest, before, ignoring) if hold else (before, None)
+    target, holder = (before, None) if force else await _held(env, manifest, before, ignoring)
     report = await on_kept(
         env, manifest, lambda now: _report(env, now, target, holder, dry_run=dry_run)
     )
     if checks_snapshots and target > manifest.trim_point:
         report = await _with_snapshots(report, TrimCheck(env, manifest, target), name)
+        if report.stranded_replicas and not force:
+            # Its snapshots are damaged, so the entries are the only copy of its state [C1070].
+            holder = CURSOR_PREFIX + report.stranded_replicas[0]
+            held = await on_kept(
+                env, manifest, lambda now: _report(env, now, 0, holder, dry_run=dry_run)
+            )
+            return replace(held, damaged_snapshots=report.damaged_snapshots)
     if dry_run or target <= manifest.trim_point:
         return report
     with env.observer.span(Operation.TRIM, log=name):
-        if hold:
-            changed = await _trim_held(env, manifest, before, visible, ignoring)
-        else:
+        if force:
             changed = await _change(env, manifest, before, visible)
+        else:
+            changed = await _trim_held(env, manifest, before, visible, ignoring)
     env.hub.work(name)
     for replica in report.stranded_replicas:
         log_visibly(_log, logging.ERROR, f"log {name!r}: {why_stranded(replica, target)}: {ADVICE}")

@@ -140,7 +140,7 @@ class SnapshotStore:
         # A conflict means that others are trimming, and the next snapshot tries again.
         with suppress(Conflict):
             await retention.trim(
-                self._env, self._log, self._log_id, before=min(position, kept[-1].seq), hold=True
+                self._env, self._log, self._log_id, before=min(position, kept[-1].seq)
             )
         names = [one.name for one in await self._objects.list(snapshots.prefix_of(self._name))]
         garbage = [name for name in names if snapshots.is_garbage(kept, self._name, name)]

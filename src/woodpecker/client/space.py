@@ -112,7 +112,7 @@ class LogSpace:
         Raises: as ``Log.trim``.
         """
         report = await retention.trim(
-            self._env, self._name, self._owner.log_id, before=before, hold=True, ignoring=ignoring
+            self._env, self._name, self._owner.log_id, before=before, ignoring=ignoring
         )
         return report.trim_point
 

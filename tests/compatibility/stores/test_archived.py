@@ -93,7 +93,7 @@ async def archive_and_trim(leader):
         await asyncio.sleep(0.01)
     point = needed_from(fold)
     await leader.settled()
-    await leader.log.trim(point)
+    await leader.log.trim(point, force=True)
     assert await leader.log.earliest() >= point
     return sum(one.messages for archive in fold.archives.values() for one in archive.slices)
 

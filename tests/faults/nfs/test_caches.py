@@ -23,10 +23,10 @@ def test_a_trim_is_held_by_a_cursor_that_another_machine_has_just_created():
     log.open_writer().append_many([b"job"] * 100)
     theirs = consumer.connect().open_log("jobs")
     # This trim finds that the log has no cursors, and the NFS client remembers that.
-    log.trim(before=10, hold=True)
+    log.trim(before=10)
     theirs.cursor("mailer").commit(20)
 
-    assert log.trim(before=100, hold=True).trim_point == 20
+    assert log.trim(before=100).trim_point == 20
     assert list(consumer.call(entries, theirs)) == list(range(20, 100))
 
 

@@ -87,7 +87,7 @@ async def follow(history, log):
         # The short log is never trimmed, so that all its entries are checked after every cut.
         if log.name != "short" and entry.seq % 30 == 0 and entry.seq > KEPT_ENTRIES:
             history.note("trim?", log.name, entry.seq - KEPT_ENTRIES)
-            await log.trim(entry.seq - KEPT_ENTRIES)
+            await log.trim(entry.seq - KEPT_ENTRIES, force=True)
             history.note("trim", log.name, entry.seq - KEPT_ENTRIES)
 
 

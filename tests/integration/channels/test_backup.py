@@ -41,7 +41,11 @@ async def test_a_running_store_is_restored_elsewhere(tmp_path):
         for number in range(PCHANNELS):  # their checkpoints were made at the end of the service
             held = await store.open_log(f"stream.p{number}")
             await retention.trim(
-                store.environment, held.name, held.log_id, before=await held.earliest() + 1
+                store.environment,
+                held.name,
+                held.log_id,
+                before=await held.earliest() + 1,
+                force=True,
             )
         async with Standalone(store) as service, service.connect() as client:
             channel = await client.open_channel("kept")

@@ -79,7 +79,7 @@ async def _care(connect: Connect, client: wp.Client, log: wp.Log) -> None:
         assert [e.seq async for e in again.read(datetime(2000, 1, 1, tzinfo=UTC), end=2)] == [0, 1]
         with pytest.raises(wp.InvalidRequest, match="read_only"):
             await again.open_writer()
-    await log.trim(before=50)
+    await log.trim(before=50, force=True)
     await client.run_background()
     with pytest.raises(wp.OutOfRange) as caught:
         [e async for e in log.read(10)]

@@ -26,7 +26,7 @@ async def a_log():
 
 
 async def trimmed_to(log):
-    return (await log.trim(5, hold=True)).trim_point
+    return (await log.trim(5)).trim_point
 
 
 @on_virtual_time

@@ -240,11 +240,11 @@ def test_trim_verify_collect_recover(cli: Cli, tmp_path: Path) -> None:
     cli.append("x", b"0\n1\n2\n", tmp_path)
     cli.append("x", b"3\n", tmp_path)
     cli.json("cursor", "commit", "x", "c", "2")
-    assert cli.json("log", "trim", "x", "--before", "3", "--dry-run")["trim_point"] == 3
+    assert cli.json("log", "trim", "x", "--before", "3", "--dry-run", "--force")["trim_point"] == 3
     assert cli.json("log", "describe", "x")["trim_point"] == 0
-    held = cli.json("log", "trim", "x", "--before", "4", "--hold", "--yes")
+    held = cli.json("log", "trim", "x", "--before", "4", "--yes")
     assert (held["trim_point"], held["held_by"]) == (2, "c")
-    assert cli.json("log", "trim", "x", "--before", "4", "--yes")["trim_point"] == 4
+    assert cli.json("log", "trim", "x", "--before", "4", "--force", "--yes")["trim_point"] == 4
     assert cli.json("log", "gc", "x")["errors"] == {}
     assert cli.json("log", "gc")["logs"] == 1
     assert cli.json("log", "verify", "x", "--repair")["next_seq"] == 4

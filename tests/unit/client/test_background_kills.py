@@ -93,7 +93,7 @@ async def test_trimming_and_dropping_killed_at_every_write() -> None:
     await run_all(world.env(), log_id)  # sealed, partly in pages
 
     async def work(env: Env, log_id: str) -> None:
-        await trim(env, NAME, log_id, before=13, hold=True)
+        await trim(env, NAME, log_id, before=13)
         await run_all(env, log_id)
 
     deaths = await kill_everywhere(world, log_id, work, finish)

@@ -100,7 +100,7 @@ async def test_a_cursor_moved_back_below_what_is_kept_stays_where_it_was() -> No
     cursor = await log.cursor("billing")
     await cursor.commit(10)
     await cursor.commit(6)  # back is allowed
-    await trim(log._env, NAME, log.log_id, before=5)
+    await trim(log._env, NAME, log.log_id, before=5, force=True)
     with pytest.raises(OutOfRange) as caught:
         await cursor.commit(4)
     assert caught.value.earliest == 5
@@ -116,7 +116,7 @@ async def test_a_delayed_write_cannot_put_a_new_cursor_behind_a_trim(monkeypatch
     async def overtaken(self, key, value, *, expect):
         if key.endswith("/billing") and not first:
             first[key] = value
-            await log.trim(5)
+            await log.trim(5, force=True)
             raise OutcomeUnknown("the write is still on its way")
         return await put(self, key, value, expect=expect)
 
@@ -148,7 +148,7 @@ async def test_creation_below_a_pending_trim_is_refused_and_leaves_nothing() -> 
 async def test_a_cursor_that_an_explicit_trim_has_passed_is_not_deleted_by_opening_it() -> None:
     _, log = await made()
     await log.cursor("billing", start=2)
-    await trim(log._env, NAME, log.log_id, before=5)
+    await trim(log._env, NAME, log.log_id, before=5, force=True)
     assert (await log.cursor("billing")).position == 2
 
 
@@ -156,10 +156,10 @@ async def test_a_trim_that_holds_stops_at_the_lowest_cursor() -> None:
     _, log = await made()
     await log.cursor("slow", start=3)
     await log.cursor("fast", start=9)
-    plan = await trim(log._env, NAME, log.log_id, before=8, hold=True, dry_run=True)
+    plan = await trim(log._env, NAME, log.log_id, before=8, dry_run=True)
     assert (plan.trim_point, plan.held_by, plan.dry_run) == (3, "slow", True)
     assert (await log._manifest()).trim_point == 0
-    done = await trim(log._env, NAME, log.log_id, before=8, hold=True)
+    done = await trim(log._env, NAME, log.log_id, before=8)
     assert (done.trim_point, done.held_by) == (3, "slow")
     manifest = await log._manifest()
     assert (manifest.trim_point, manifest.trim_pending, manifest.trim_token) == (3, None, "")
@@ -170,7 +170,7 @@ async def test_trims_that_hold_succeed_beside_each_other(tmp_path: Path) -> None
         async with connect(tmp_path) as client:
             log = await client.open_log(NAME)
             for before in range(1, 41):
-                assert (await log.trim(before, hold=True)).trim_point >= before
+                assert (await log.trim(before)).trim_point >= before
 
     async with connect(tmp_path) as client, (await client.create_log(NAME)).open_writer() as writer:
         await writer.append_many([b"x"] * 40)
@@ -199,7 +199,7 @@ async def test_deleting_a_cursor_lets_retention_go_on() -> None:
         await cursor.commit(4)
     with pytest.raises(NotFound):
         await find_cursor(log._env, NAME, log.log_id, "slow")
-    assert (await trim(log._env, NAME, log.log_id, before=8, hold=True)).trim_point == 8
+    assert (await trim(log._env, NAME, log.log_id, before=8)).trim_point == 8
     assert (await log.cursor("slow")).position == 8
 
 
@@ -262,7 +262,7 @@ async def test_who_slept_and_goes_back_below_what_is_kept_writes_nothing() -> No
     world, log = await made()
     awake, asleep = await log.cursor("billing"), await log.cursor("billing")
     await awake.commit(12)
-    await trim(log._env, NAME, log.log_id, before=12, hold=True)
+    await trim(log._env, NAME, log.log_id, before=12)
     writes = world.records.writes
     with pytest.raises(OutOfRange):
         await asleep.commit(4)
@@ -295,7 +295,7 @@ async def test_two_that_go_back_beside_a_trim_leave_the_cursor_where_it_was() ->
         cursor = await Log(env, NAME, log.log_id).cursor("billing")
         commits.append(asyncio.ensure_future(cursor.commit(position)))
     await asyncio.sleep(0.01)  # both may go back, so far
-    await trim(log._env, NAME, log.log_id, before=12)
+    await trim(log._env, NAME, log.log_id, before=12, force=True)
     stores[0].allowed.release()
     await asyncio.sleep(0.01)  # 6 is written, and wants to be taken back
     for _ in range(3):

@@ -284,7 +284,7 @@ async def test_trimmed_entries_without_a_snapshot_are_never_skipped():
     with pytest.raises(wp.OutOfRange, match="check the replica's name"):
         await Numbers().of(log, name="other")
     await write(log, 5)
-    await log.trim(21)
+    await log.trim(21, force=True)
     with pytest.raises(wp.OutOfRange):
         await Numbers().of(log)
 

@@ -48,10 +48,10 @@ async def test_a_trim_and_verify_tell_whether_a_replica_can_start(count, damaged
             await log.objects.delete(one.name)
             world.bucket.put(keys.caller_object(log.log_id, one.name), b"[]", 0)
     saved = range(10 * count, 0, -10)
-    held = await log.trim(before, hold=True)
+    held = await log.trim(before)
     assert (held.useless_snapshots, held.stranded_replicas) == ((), ())
 
-    reports = [await log.trim(before, dry_run=dry_run) for dry_run in (True, False)]
+    reports = [await log.trim(before, dry_run=dry_run, force=True) for dry_run in (True, False)]
     starts = await can_start(log)
     assert caplog.text.count("cannot start") == (not starts)
     assert set(seqs(reports[0].damaged_snapshots)) == {seq for seq in damaged if seq >= before > 0}
@@ -69,11 +69,23 @@ async def test_a_trim_and_verify_tell_whether_a_replica_can_start(count, damaged
 
 
 @on_virtual_time
+async def test_a_trim_keeps_the_entries_of_a_replica_whose_snapshots_are_all_damaged():
+    await write(log := (await BucketWorld().create()).log(), 1)
+    reader = await log.cursor("reader")
+    await with_snapshots(log, 2)
+    await reader.delete()
+    await log.objects.delete(*(one.name for one in await log.objects.list()))
+    report = await log.trim(await log.tail())
+    assert (report.trim_point, report.held_by) == (0, "woodpecker.snapshots.state")
+    assert (report.entries, report.stranded_replicas, await recovered(log)) == (0, (), 21)
+
+
+@on_virtual_time
 async def test_a_running_replica_makes_up_for_a_trim():
     await with_snapshots(log := (await BucketWorld().create()).log(), 2)
     async with Numbers().of(log, name="state") as replica:
         await write(log, 2, replica)
-        await log.trim(21)
+        await log.trim(21, force=True)
         await replica.snapshot()
     assert (seqs((await log.verify()).snapshots), await recovered(log)) == ([22], 22)
     assert [one.state for one in (await log.describe()).snapshots] == ["stored", "useless"]
@@ -85,7 +97,7 @@ async def test_snapshots_that_are_replaced_meanwhile_are_not_called_damaged():
     await with_snapshots(world.log(), 2)
     for site in (1, 2):
         world.site(site).on_objects.script("get", Fault.HELD, key="woodpecker.snapshots/")
-    both = asyncio.gather(world.log(1).verify(), world.log(2).trim(20, dry_run=True))
+    both = asyncio.gather(world.log(1).verify(), world.log(2).trim(20, dry_run=True, force=True))
     await asyncio.sleep(1)
     await with_snapshots(world.log(), 2)
     world.calm()
@@ -113,7 +125,7 @@ async def test_a_trim_waits_once_for_a_silent_bucket_and_says_so(dry_run, caplog
     await with_snapshots(log := world.log(), 2)
     world.site().on_objects.script("get", Fault.HELD, key="woodpecker.snapshots/", times=100)
     async with asyncio.timeout(6):
-        report = await log.trim(15, dry_run=dry_run)
+        report = await log.trim(15, dry_run=dry_run, force=True)
     world.calm()
     assert (report.trim_point, seqs(report.useless_snapshots)) == (15, [10])
     assert (report.stranded_replicas, report.damaged_snapshots) == ((), ())
@@ -126,7 +138,7 @@ async def test_a_trim_checks_a_snapshot_that_takes_long_to_read(caplog):
     await with_snapshots(log := world.log(), 2)
     world.bucket.put(keys.caller_object(log.log_id, (await log.objects.list())[-1].name), b"[]", 0)
     world.site().on_objects.script("get", Fault.HELD, key="woodpecker.snapshots/")
-    trim = asyncio.create_task(log.trim(15, dry_run=True))
+    trim = asyncio.create_task(log.trim(15, dry_run=True, force=True))
     await asyncio.sleep(100)
     world.calm()
     assert (await trim).stranded_replicas == ("state",)
@@ -162,11 +174,13 @@ def cli(tmp_path):
 
 
 @pytest.mark.integration
-def test_a_script_trims_as_before_and_is_warned(cli):
+def test_a_script_trims_past_snapshots_only_by_force_and_is_warned(cli):
+    held = cli.json("log", "trim", "db", "--before", "21", "--yes")
+    assert (held["trim_point"], held["held_by"]) == (10, "woodpecker.snapshots.state")
     assert b"snapshot of" in cli.ok("log", "describe", "db")
     assert all(one["stored_at_ms"] for one in cli.json("log", "describe", "db")["snapshots"])
     assert "commit 10" in cli("cursor", "commit", "db", "woodpecker.snapshots.state", "11").stderr
-    for flags in (["--dry-run"], []):
+    for flags in (["--dry-run", "--force"], ["--force"]):
         done = cli("--output", "json", "log", "trim", "db", "--before", "21", *flags, "--yes")
         report = json.loads(done.stdout)
         assert (done.exit_code, report["trim_point"], report["stranded_replicas"]) == (
@@ -192,7 +206,17 @@ def test_a_script_trims_as_before_and_is_warned(cli):
     ],
 )
 def test_a_terminal_asks_before_a_replica_is_stranded(cli, words, answer, asks, start):
-    argv = [*COMMAND, "--store", cli.store, "log", "trim", "db", "--before", *words.split()]
+    argv = [
+        *COMMAND,
+        "--store",
+        cli.store,
+        "log",
+        "trim",
+        "db",
+        "--force",
+        "--before",
+        *words.split(),
+    ]
     ours, theirs = os.openpty()
     with open(ours, "r+b", 0) as terminal, open(theirs, "r+b", 0) as end:
         terminal.write(f"{answer}\n".encode())

@@ -38,7 +38,7 @@ async def test_each_replica_of_a_log_is_judged_on_its_own():
                     await replica.snapshot()
         await lose_cursors(store, "behind", "lost")
         assert not (await store.plan()).changes
-        await log.trim(20)
+        await log.trim(20, force=True)
         findings = await store.repair()
         assert findings.changes == ["replica 'lost' of log 'a' gets back its snapshot at seq 20"]
         assert "replica 'behind'" in findings.unknown[-1]
@@ -54,7 +54,7 @@ async def test_a_replica_of_a_channel_gets_its_newest_intact_snapshot(damaged, c
         await of_channels.with_snapshots(db, "abc")
         # The numbers of these snapshots are no seqs of the log that stores them.
         await store.write("saved", "ab")
-        await db.saved.trim(1)
+        await db.saved.trim(1, force=True)
         assert not (await store.try_repair()).changes
         await lose_cursors(store, db.saved.log_id)
         for number in damaged:

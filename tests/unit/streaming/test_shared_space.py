@@ -261,7 +261,7 @@ def test_a_backup_fails_if_the_parent_lacks_what_its_child_needs(lost, settings,
                 *(one.name for one in await parent.objects.list("archive/"))
             )
             await retention.trim(
-                store.environment, parent.name, parent.log_id, before=position.seq + 1
+                store.environment, parent.name, parent.log_id, before=position.seq + 1, force=True
             )
             with pytest.raises(wp.Unavailable, match=f"'stream.p5000' lacks {lost} .* of p0"):
                 await back_up(store, tmp_path)

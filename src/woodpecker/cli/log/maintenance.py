@@ -49,13 +49,15 @@ def trim(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show what would be removed, and change nothing.")
     ] = False,
-    hold: Annotated[
-        bool, typer.Option("--hold", help="Keep the entries that a cursor or a snapshot needs.")
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Also remove entries that a cursor or a snapshot needs."),
     ] = False,
     yes: Yes = False,
 ) -> None:
     """Remove the oldest entries of a log.
 
+    It stops at the lowest cursor or snapshot, unless you add --force.
     Segments that hold only removed entries are deleted immediately.
     """
     session: Session = ctx.obj
@@ -67,7 +69,7 @@ def trim(
 
             log = await open_log(client, name)
             seq = await seq_of(client, log, position, "--before")
-            report = await log.trim(seq, dry_run=dry_run, hold=hold)
+            report = await log.trim(seq, dry_run=dry_run, force=force)
             if not dry_run:
                 await drop_trimmed(client.environment, name, log_id=log.log_id)
             return report
@@ -97,7 +99,7 @@ def _print_trim(name: str, report: TrimReport) -> None:
         f"and {counted(report.segments, 'whole segment')} ({bytes_text(report.bytes)})"
     )
     if report.held_by:
-        print(f"cursor {report.held_by} holds back the rest")
+        print(f"cursor {report.held_by} holds back the rest: --force trims past it")
 
 
 def _warn_of_snapshots(report: TrimReport) -> None:
@@ -109,7 +111,7 @@ def _warn_of_snapshots(report: TrimReport) -> None:
     for replica in report.stranded_replicas if report.dry_run else ():
         warn(
             f"replica {replica!r} could never start again, because no intact snapshot covers the "
-            f"entries before seq {report.trim_point}: save a snapshot first, or add --hold"
+            f"entries before seq {report.trim_point}: save a snapshot first, or leave out --force"
         )
 
 

@@ -148,7 +148,7 @@ class Judge:
         recorder = self._machine().recorder(state.log_id)
         tail = await log.tail()
         number = recorder.call("trim", before=tail)
-        recorder.ok(number, (await log.trim(tail)).trim_point)
+        recorder.ok(number, (await log.trim(tail, force=True)).trim_point)
 
     async def _clean(self, client: Client, state: LogState) -> None:
         """All background work; it must come to an end."""

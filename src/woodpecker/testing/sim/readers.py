@@ -171,7 +171,7 @@ class CarerRole(ReadingRole):
         before = self.rng.choice((tail, self.rng.randint(0, tail)))
         hold = self.plan.trims == "hold" or self.rng.random() < 0.5
         number = self.recorder.call("trim", before=before, hold=hold)
-        await self.told(number, lambda: log.trim(before, hold=hold), lambda r: r.trim_point)
+        await self.told(number, lambda: log.trim(before, force=not hold), lambda r: r.trim_point)
         if self.rng.random() < 0.5:
             await self.read(log, None)
 

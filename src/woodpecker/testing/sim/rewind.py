@@ -121,7 +121,7 @@ class _Story:
                 assert not (await client.run_background(name)).errors
             case "trim":
                 tail = await log.tail()
-                report = await log.trim(rng.choice((tail, rng.randint(0, tail))))
+                report = await log.trim(rng.choice((tail, rng.randint(0, tail))), force=True)
                 truth.trimmed = report.trim_point
             case "move":
                 await log.alter(mode=rng.choice(self._modes))

@@ -209,7 +209,7 @@ async def test_a_channel_whose_last_messages_were_trimmed_from_the_log_starts_af
         await producing.put(b"lost")
         before = member.leader.sequencer.acked
         await producing.put(b"other", vcid=OTHER)
-        await member.leader.log.trim(before)
+        await member.leader.log.trim(before, force=True)
         await copied(member)
         assert (start_of(member), await archived(member)) == ((before, 2), [])
         assert ("offsets 1 to 1 " in caplog.text) == has_slices
@@ -226,7 +226,7 @@ async def test_a_trim_of_the_log_that_takes_no_message_leaves_the_channel_whole(
         await copied(member)
         before = (await producing.put(b"b")).seq
         await producing.put(txn_number=0, abort=True)
-        await member.leader.log.trim(before)
+        await member.leader.log.trim(before, force=True)
         await copied(member)
         assert (start_of(member)[1], await archived(member)) == (0, list(enumerate([*older, b"b"])))
 
@@ -240,7 +240,7 @@ async def test_no_part_of_a_transaction_is_archived_if_its_beginning_was_trimmed
         await producing.put(b"whole", txn_number=1, begin=True)
         await producing.put(b"rest", txn_number=0, commit=True)
         await producing.put(b"too", txn_number=1, commit=True)
-        await member.leader.log.trim(before)
+        await member.leader.log.trim(before, force=True)
         await copied(member)
         found = await archived(member)
         assert found[-2:] == [(2, b"whole"), (3, b"too")]

@@ -54,7 +54,7 @@ async def shared_log(**settings):
 async def trim_log(member):
     """Trims as far as the archive allows. The leader finds that out only when it reads."""
     point = min(needed_from(member.leader.sequencer.fold), member.leader.sequencer.acked)
-    await member.leader.log.trim(point)
+    await member.leader.log.trim(point, force=True)
     return point
 
 

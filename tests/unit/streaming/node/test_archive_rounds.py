@@ -295,7 +295,7 @@ async def test_messages_that_were_trimmed_before_their_round_are_out_of_range():
         await producing.put(b"lost")
         before = member.leader.sequencer.acked
         await producing.put(b"c")
-        await member.leader.log.trim(before)
+        await member.leader.log.trim(before, force=True)
         await copied(member)
         assert (start_of(member), await archived(member)) == ((before, 2), [(2, b"c")])
 

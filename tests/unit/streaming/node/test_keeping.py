@@ -519,7 +519,7 @@ async def test_what_was_trimmed_from_under_a_transaction_is_not_passed_over_in_s
         await producing.put(b"b", txn_number=0)
         done = await producing.put(b"c", txn_number=0, commit=True)
         await producing.put(b"after")
-        await member.leader.log.trim(kept.seq)
+        await member.leader.log.trim(kept.seq, force=True)
         member.leader.earliest = kept.seq
         consuming = await Consuming(cluster, member).open()
         asked = Start(form=StartForm.POSITION, value=done.seq, low=done.low)
@@ -545,7 +545,7 @@ async def test_a_place_that_is_trimmed_while_it_is_looked_up_is_not_passed_over_
 
         async def slow(seq: int, visible: int) -> Any:
             run = await look(seq, visible)
-            await leader.log.trim(acks[2].seq)
+            await leader.log.trim(acks[2].seq, force=True)
             leader.earliest = acks[2].seq
             return run
 
@@ -591,7 +591,7 @@ async def test_a_channel_that_began_above_the_trim_lost_nothing_to_it() -> None:
         kept = await producing.put(b"between")
         await cluster.create(member, 8)
         mine = await producing.put(b"mine", vcid=8)
-        await member.leader.log.trim(kept.seq)
+        await member.leader.log.trim(kept.seq, force=True)
         member.leader.earliest = kept.seq
         consuming = await Consuming(cluster, member).open()
         await consuming.subscribe(1, vcid=8, start=Start(form=StartForm.SEQ, value=mine.seq))

@@ -221,7 +221,9 @@ async def test_earliest_is_found_while_the_log_is_being_trimmed() -> None:
         for n in range(4):
             await producing.put(b"%d" % n)
         kept = await producing.put(b"kept")
-        await member.leader.log.trim(kept.seq)  # and the owner has not heard yet that it is done
+        await member.leader.log.trim(
+            kept.seq, force=True
+        )  # and the owner has not heard yet that it is done
         consuming = await consume(cluster, member)
         assert await consuming.until(1) == [b"kept"]
         await consuming.close()
@@ -386,7 +388,7 @@ async def test_latest_is_found_though_all_is_trimmed_while_it_is_proven() -> Non
             for n in range(3):
                 await producing.put(b"%d" % n)
             kept = await producing.put(b"kept")
-            await leader.log.trim(kept.seq)
+            await leader.log.trim(kept.seq, force=True)
             leader.tail.evict(1 << 30)  # so the log has to be asked
 
         leader.prove = slow  # type: ignore[method-assign]

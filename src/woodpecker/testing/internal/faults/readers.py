@@ -131,7 +131,7 @@ class TrimmerRole:
     async def _trim(self, log: Log, before: int) -> None:
         number = self._recorder.call("trim", before=before)
         try:
-            report = await log.trim(before, hold=True)
+            report = await log.trim(before)
         except WoodpeckerError as error:
             self._recorder.failed(number, error)
         else:
