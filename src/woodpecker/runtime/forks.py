@@ -8,8 +8,12 @@ a library, every call to it in the child would hang, even from the child's own c
 loads a new copy of the library.
 
 gRPC has its own support of forks, which restarts its threads in the child. Those crash the child if
-the parent had a channel open. Woodpecker therefore turns that support off. If the program may rely on
-it, Woodpecker leaves the program's gRPC alone, and uses a copy from the start.
+the parent had a channel open, even a child that never calls Woodpecker, so no error can take the
+crash's place. Woodpecker therefore turns that support off. If the program may rely on it, Woodpecker
+leaves the program's gRPC alone, and uses a copy from the start.
+
+The grpcio of conda-forge and of Linux distributions keeps its threads in a shared libgrpc, which a
+copy would start a second time. It is never copied, and its support of forks is off by default.
 """
 
 from __future__ import annotations
@@ -35,6 +39,8 @@ Library = Literal["obstore", "grpc"]
 T = TypeVar("T")
 
 FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
+# The wheels on PyPI hide this function, so it can be found only in a shared libgrpc.
+_GRPC_START = "grpc_init"
 _OFF = ("", "0", "f", "false", "n", "no")
 
 
@@ -109,7 +115,19 @@ def _has_fork_support() -> bool:
     """Return whether the gRPC that ``import`` finds may have to support the program's forks."""
     if FORK_SUPPORT in os.environ:
         return os.environ[FORK_SUPPORT].lower() not in _OFF
-    return "grpc" in _found and "grpc" not in _own
+    return "grpc" in _found and "grpc" not in _own and not _has_shared_libgrpc()
+
+
+def _has_shared_libgrpc() -> bool:
+    extension = import_module("grpc._cython.cygrpc").__file__
+    return sys.platform == "linux" and hasattr(ctypes.CDLL(extension), _GRPC_START)
+
+
+def _copy_of(library: Library) -> ModuleType:
+    """Load a new copy. Raises: OSError, ImportError, AttributeError."""
+    if library == "grpc" and _has_shared_libgrpc():
+        raise OSError("this grpcio links to a shared libgrpc, unlike the one on PyPI")
+    return reload_library(library, _USERS[library])
 
 
 def _use_copy_of_grpc() -> None:
@@ -117,7 +135,7 @@ def _use_copy_of_grpc() -> None:
     shared = import_module("grpc")
     if sys.platform == "linux":
         with suppress(OSError, ImportError, AttributeError), _without_fork_support():
-            _begin_to_use("grpc", reload_library("grpc", _USERS["grpc"]))
+            _begin_to_use("grpc", _copy_of("grpc"))
             # Python would free the copy's channels too late in its shutdown, and print an error.
             atexit.register(_never_free_kept)
     if "grpc" not in _in_use:
@@ -127,7 +145,7 @@ def _use_copy_of_grpc() -> None:
 
 def _load_again(library: Library) -> ModuleType:
     try:
-        return reload_library(library, _USERS[library])
+        return _copy_of(library)
     except (OSError, ImportError, AttributeError) as error:
         raise InvalidRequest(
             f"this process was forked from one that had used {library}, whose threads do not survive a fork, and a "

@@ -215,6 +215,33 @@ NO_COPY = """
         os.kill(pid, 9)  # gRPC may keep it from getting that far
         os.waitpid(pid, 0)
 """
+# The extension finds malloc in a shared library, as that of conda-forge finds grpc_init.
+SHARED_LIBGRPC = """
+    import os, sys
+    import grpc
+    import woodpecker as wp
+    from woodpecker.runtime import forks
+
+    grpc.aio.init_grpc_aio()
+
+    def ask():
+        with wp.blocking.streaming.connect(sys.argv[1]) as streaming:
+            streaming.list_channels()
+
+    assert not forks._has_shared_libgrpc()
+    forks._GRPC_START = "malloc"
+    del os.environ[forks.FORK_SUPPORT]  # gRPC has read it, and is now like those builds
+    ask()
+    assert forks.copy_in_use("grpc") is grpc
+    if pid := os.fork():
+        os._exit(os.waitpid(pid, 0)[1] != 0)
+    for _ in range(2):
+        try:
+            ask()
+        except wp.InvalidRequest as error:
+            print(error, flush=True)
+    os._exit(0)
+"""
 # The program's server and Woodpecker's run on one event loop, each on its own copy of gRPC.
 TWO_COPIES = """
     import asyncio, sys
@@ -363,6 +390,11 @@ def test_a_program_that_has_imported_grpc_first_ends_in_silence(cluster):
 
 def test_without_a_copy_of_grpc_the_first_fork_warns(cluster):
     assert run(NO_COPY, cluster.streaming[0]).count("GRPC_ENABLE_FORK_SUPPORT=0") == 1
+
+
+def test_a_shared_libgrpc_is_never_copied_and_a_child_is_told_what_to_do(cluster):
+    said = run(SHARED_LIBGRPC, cluster.streaming[0], GRPC_ENABLE_FORK_SUPPORT="0")
+    assert said.count("shared libgrpc") == said.count("'spawn'") == 2
 
 
 def test_a_programs_own_grpc_works_beside_woodpeckers():
