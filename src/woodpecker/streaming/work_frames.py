@@ -19,6 +19,8 @@ from woodpecker.streaming.requests import Request
 
 # The ``Refusal.reason`` of a NOT_FOUND that concerns the dead-letter channel. Its message says so too.
 NO_DEAD_LETTER_CHANNEL = "no dead-letter channel"
+# The message of a DENIED has these words if the caller may use a queue, but not alter it.
+MAY_NOT_ALTER = "may not alter subscription"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

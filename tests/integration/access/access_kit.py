@@ -32,6 +32,7 @@ GRANTS = {
     "shop": [("read", "shop")],
     "db": [("read", "db"), ("read", "solo:0")],
     "team:ann": [],
+    "owner": [("read", "pay.*"), ("manage", "pay.*")],
     "both": [("read", "shop"), ("read", "pay.*")],
 }
 

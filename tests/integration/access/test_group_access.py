@@ -262,10 +262,10 @@ async def test_the_audit_trail_has_what_was_done_or_refused_and_no_previews(serv
         await broker.ask(records.DeleteRecordsRequest(topics=topics, timeout_ms=1000))
     async with service.client("read") as client:
         channel = await client.open_channel(topic)
-        async with channel.subscribe("old"):
+        async with channel.subscribe("pay.old"):
             pass
-        await channel.reset_subscription("old", "latest")
-        await channel.delete_subscription("old")
+        await channel.reset_subscription("pay.old", "latest")
+        await channel.delete_subscription("pay.old")
     async with service.kafka() as broker:
         with pytest.raises(Unavailable):
             await broker.ask(groups.ListGroupsRequest())
@@ -277,8 +277,8 @@ async def test_the_audit_trail_has_what_was_done_or_refused_and_no_previews(serv
     told = "\n".join(await service.audit(f"user both at 127.0.0.1: delete group {group}\n"))
     assert f"delete offsets in shop of group {group}" in told
     assert f"user manage at 127.0.0.1: delete records of {topic}:0" in told
-    assert f"user read at 127.0.0.1: reset subscription old of {topic}" in told
-    assert f"user read at 127.0.0.1: delete subscription old of {topic}" in told
+    assert f"user read at 127.0.0.1: reset subscription pay.old of {topic}" in told
+    assert f"user read at 127.0.0.1: delete subscription pay.old of {topic}" in told
     assert "a stranger at 127.0.0.1: connect to Kafka's port: refused" in told
     assert "a stranger: log in to the console: refused: there is no user 'read'" in told
     assert "drain member" not in told

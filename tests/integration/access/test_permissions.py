@@ -76,8 +76,10 @@ async def service(tmp_path_factory):
     secured = Secured(tmp_path_factory.mktemp("secured"))
     try:
         await secured.start()
-        async with secured.client() as client, (await client.open_channel(TOPIC)).subscribe("mail"):
-            pass
+        async with secured.client() as client:
+            for name in ("mail", "pay.mail"):
+                async with (await client.open_channel(TOPIC)).subscribe(name):
+                    pass
         await secured.cli("log", "create", "application")
         (secured.channel,) = (await call(secured, "auditor", locate(TOPIC))).channels
         yield secured
@@ -251,7 +253,7 @@ def of_queue(kind, **fields):
     """A request about a queue that exists."""
 
     async def make(service):
-        name = service.fresh("q")
+        name = service.fresh("pay.q")
         create = of_channel(requests.CreateQueue, name=name, **NEW_QUEUE)
         await call(service, "member", create(service))
         return of_channel(kind, name=name, **fields)(service)
@@ -322,7 +324,8 @@ GRPC = {
     "CommitCursor": (READ, unary(commit_cursor)),
     "ListCursors": (READ, unary(of_channel(requests.ListCursors))),
     "ListCursors of a whole pchannel": (OPERATE, fixed(requests.ListCursors(pchannel="p0"))),
-    "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="c"))),
+    "DeleteCursor": (READ, unary(of_channel(requests.DeleteCursor, cursor="pay.c"))),
+    "DeleteCursor of any name": (NO_USER, unary(of_channel(requests.DeleteCursor, cursor="c"))),
     "ListQueues": (READ, of_queue(requests.ListQueues, locate=True)),
     "ResetQueue": (READ, of_queue(requests.ResetQueue)),
     "RemoveQueue": (READ, of_queue(requests.RemoveQueue)),
@@ -583,12 +586,12 @@ async def describe_consumers(service):
     return consumers.ConsumerDescribeRequest(group_ids=[request.group_id])
 
 
-def of_share_group(make, **options):
+def of_share_group(make, prefix="billing", **options):
     """A request about a new share group that has a queue in the topic, and the topic's id."""
 
     async def request(service):
-        group = service.fresh("billing")
-        async with service.kafka("read") as broker:
+        group = service.fresh(prefix)
+        async with service.kafka("owner") as broker:
             (topic,) = (await broker.ask(reset_request(0, group, TOPIC))).responses
         return make(group, topic.topic_id)
 
@@ -613,6 +616,10 @@ def share_take(group, topic_id):
 
 def share_offsets(group, _):
     return shares.DescribeShareOffsetsRequest(groups=[shares.AskedShareGroup(group_id=group)])
+
+
+def share_reset(group, _):
+    return reset_request(0, group, TOPIC)
 
 
 def share_offsets_delete(group, _):
@@ -739,8 +746,10 @@ KAFKA = {
         ),
     ),
     "DescribeShareGroupOffsets": (READ, of_share_group(share_offsets, shows=TOPIC)),
-    "AlterShareGroupOffsets": (READ, of_share_group(lambda g, _: reset_request(0, g, TOPIC))),
-    "DeleteShareGroupOffsets": (READ, of_share_group(share_offsets_delete)),
+    "AlterShareGroupOffsets": (READ, of_share_group(share_reset, CLAIMED)),
+    "AlterShareGroupOffsets of any name": (NO_USER, of_share_group(share_reset)),
+    "DeleteShareGroupOffsets": (READ, of_share_group(share_offsets_delete, CLAIMED)),
+    "DeleteShareGroupOffsets of any name": (NO_USER, of_share_group(share_offsets_delete)),
     "AlterConfigs of a share group": (READ, of_share_group(group_settings)),
     "OffsetCommit": (READ, of_group(offset_commit)),
     "OffsetFetch": (READ, of_group(offset_fetch, shows="committed_offset=1")),
@@ -829,6 +838,10 @@ HTTP = {
     "/channels/{name}/subscriptions": (READ, http(f"{CHANNEL}/subscriptions")),
     "/channels/{name}/subscriptions/{subscription}/reset": (
         READ,
+        http(f"{CHANNEL}/subscriptions/pay.mail/reset?to=latest", "POST"),
+    ),
+    "/channels/{name}/subscriptions/{subscription}/reset of any name": (
+        NO_USER,
         http(f"{CHANNEL}/subscriptions/mail/reset?to=latest", "POST"),
     ),
     "/groups": (READ, http("/groups", shows="'{}'")),

@@ -421,11 +421,11 @@ async def as_ann(shop, *, rights=(), with_acls=""):
         ({"rights": ["write"]}, "may not read"),
         (
             {"with_acls": "allow read topic orders; allow describe group iceberg:*"},
-            "may not .*group 'iceberg:shop.orders",
+            "may not use subscription 'iceberg:shop.orders",
         ),
         (
             {"rights": ["read"], "with_acls": "deny read group iceberg:*"},
-            "may not .*group 'iceberg:shop.orders",
+            "may not use subscription 'iceberg:shop.orders",
         ),
     ],
 )

@@ -20,8 +20,10 @@ from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.groups import share as share_groups
 from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -244,6 +246,38 @@ async def test_a_group_is_hidden_from_users_who_may_not_read_its_topics():
         assert await kit.delete(lee) == Error.GROUP_ID_NOT_FOUND
         assert (await configure(lee, EARLIEST)).error_code == Error.GROUP_AUTHORIZATION_FAILED
         assert (await configure(pay, EARLIEST)).error_code == Error.NONE
+
+
+@pytest.mark.parametrize("grant", [("read", "g"), ("manage", "shared")])
+@on_virtual_time
+async def test_changing_a_share_group_needs_a_grant_for_its_name_or_manage(grant):
+    async with two_users() as (service, connect, _):
+        lee = connect("lee")
+        offsets = api.DeleteShareOffsetsRequest(
+            group_id="g", topics=[api.ShareTopicName(topic_name="shared")]
+        )
+
+        async def changes():
+            return [
+                await kit.reset(lee, 0, topic="shared"),
+                (await configure(lee, {LOCK: "20000"})).error_code,
+                (await lee.ask(offsets)).error_code,
+                await kit.delete(lee),
+            ]
+
+        # The setting would reach a native queue of this name as soon as the group reads its topic.
+        assert (
+            await configure(lee, {LOCK: "20000"})
+        ).error_code == Error.GROUP_AUTHORIZATION_FAILED
+        assert (await configure(lee, EARLIEST)).error_code == Error.NONE
+        await (await Sharer(lee, topics=["shared"]).heartbeat()).leave()
+        assert await changes() == [Error.GROUP_AUTHORIZATION_FAILED] * 4
+        rules = await AccessRecords(service.records, service.runtime).change(
+            lambda old: users.with_user(old, "lee", grants=[users.make_grant(*grant)])
+        )
+        service.context.authorizer.follow(rules)
+        lee = connect("lee")
+        assert await changes() == [Error.NONE] * 4
 
 
 @on_virtual_time

@@ -78,14 +78,14 @@ async def test_a_subscription_needs_the_acls_of_a_group(shared):
         theirs, channel = await admin.open_channel("db"), await ann.open_channel("db")
         async with theirs.subscribe("other", shared=shared):
             pass
-        with denied("use group"):
+        with denied("(see group|use subscription) 'other'"):
             async with channel.subscribe("other", shared=shared):
                 pass
         async with channel.subscribe("mine", shared=shared) as subscription:
             await send(theirs)
             assert (await anext(subscription)).payload == b"x"
         assert {one.name for one in await channel.subscriptions()} == {"mine"}
-        with denied("delete group"):
+        with denied("delete subscription"):
             await channel.delete_subscription("mine")
         await add("allow delete group mine")
         await channel.delete_subscription("mine")
@@ -96,11 +96,11 @@ async def test_a_worker_cannot_change_its_queue_and_stops_at_a_deny():
     async with with_acls("allow read topic db; allow read group jobs") as (ann, _, add):
         channel = await ann.open_channel("db")
         async with channel.subscribe("jobs", shared=True) as jobs:
-            with denied("configure group"):
+            with denied("alter subscription"):
                 async with channel.subscribe("jobs", shared=True, max_deliveries=1):
                     pass
             await add("deny read group jobs")
-            with denied("use group"):
+            with denied("use subscription"):
                 await anext(jobs)
 
 
@@ -119,7 +119,9 @@ def permissions(text, *granted, user="ann", host=""):
 
 def test_an_allow_takes_nothing_from_grants_and_no_grant_changes_acls():
     ann = permissions("allow read topic t", "read", "write", "manage", "operate")
-    assert [action for action in Action if not ann.allow(action, "x")] == [Action.CHANGE_ACCESS]
+    assert [action for action in Action if not ann.allow(action, "x", "x")] == [
+        Action.CHANGE_ACCESS
+    ]
 
 
 def test_the_wildcard_principal_covers_only_existing_users():

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from woodpecker.kafka import share_settings
 from woodpecker.kafka.api.broker_configs import LOG_RETENTION, broker_settings, configure_brokers
-from woodpecker.kafka.api.share_configs import configure_group, group_settings
+from woodpecker.kafka.api.share_configs import check_changes, configure_group, group_settings
 from woodpecker.kafka.api.topics import (
     TOPICS_AT_ONCE,
     permitted_topic,
@@ -151,6 +151,7 @@ async def _configure(
         broker = context.settings
         locks_ms = range(broker.lock_min_ms, broker.lock_max_ms + 1)
         share_settings.check(changes, stored, broker.share_defaults, locks_ms)
+        await check_changes(context, name, changes)
         if not validate_only:
             await configure_group(context, name, changes)
         return

@@ -9,7 +9,7 @@ the groups themselves.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
 from woodpecker.kafka.api.refusals import LoggedRefusal
@@ -65,6 +65,20 @@ def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> 
         note(context, Action.READ, topic, refused=refused.message)
         raise LoggedRefusal(refused.reason, refused.message)
     return False
+
+
+def check_queues(
+    context: RequestContext, action: Action, group: str, topics: Iterable[str]
+) -> None:
+    """Raise KafkaRefusal unless the client may change a share group's queues in these topics.
+
+    They are the native queues of the same name, and need the same permissions [C1010]. Topics that
+    the client may not read are skipped, because the request fails for those anyway.
+    """
+    permissions = permissions_of(context)
+    for topic in topics:
+        if is_readable(context, topic) and not permissions.allow(action, group, topic):
+            check(context, action, group)
 
 
 class GroupAccess:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from woodpecker.kafka.api import share_groups
-from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, sees_offsets, topic_error
+from woodpecker.kafka.api.group_access import (
+    GROUPS_AT_ONCE,
+    GroupAccess,
+    check_queues,
+    sees_offsets,
+    topic_error,
+)
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
@@ -139,6 +145,7 @@ async def alter_offsets(
         async with group.state.lock:
             if group.stored.is_created:
                 share_groups.check_exists(group, access)
+            check_queues(context, Action.RESET_SUBSCRIPTION, group.name, topics)
             await _check_empty(group)
             responses = [
                 await _alter(context, group, one, topics.get(one.topic_name))
@@ -195,6 +202,7 @@ async def delete_offsets(
         topics = await _topics(context, [one.topic_name for one in request.topics])
         async with group.state.lock:
             share_groups.check_exists(group, access)
+            check_queues(context, Action.DELETE_SUBSCRIPTION, group.name, topics)
             await _check_empty(group)
             for name in [one.topic_name for one in request.topics]:
                 error = _error_of(context, name, topics.get(name))
@@ -227,6 +235,7 @@ async def delete_group(context: RequestContext, name: str, access: GroupAccess) 
             text = "it reads topics that this user may not read"
             note(context, "delete group", name, refused=text)
             raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
+        check_queues(context, Action.DELETE_SUBSCRIPTION, name, group.stored.topics)
         await _check_empty(group)
         for topic in list(group.stored.topics):
             await _delete_topic(group, topic)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from woodpecker.kafka.api.group_access import GroupAccess
-from woodpecker.kafka.api.login import note
+from woodpecker.kafka.api.group_access import GroupAccess, check_queues
+from woodpecker.kafka.api.login import note, refusal
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.share import as_consumers
 from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.share_settings import OF_QUEUES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access.permissions import Action
 
@@ -28,6 +29,18 @@ async def group_settings(context: RequestContext, name: str, action: Action) -> 
         note(context, "use group", name, refused=text)
         raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
     return dict(found.settings)
+
+
+async def check_changes(
+    context: RequestContext, name: str, changes: Mapping[str, str | None]
+) -> None:
+    """Raise KafkaRefusal unless the client may alter the queues that these changes can reach.
+
+    A group also applies its settings to the queue of its name in any topic that it reads later.
+    """
+    if changes.keys() & OF_QUEUES and refusal(context, Action.ALTER_SUBSCRIPTION, name):
+        topics = [topic.name for topic in await context.topics.list()]
+        check_queues(context, Action.ALTER_SUBSCRIPTION, name, topics)
 
 
 async def configure_group(

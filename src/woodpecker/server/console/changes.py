@@ -32,7 +32,7 @@ PREVIEW_S = 20.0  # A preview reads the partitions one after another.
 async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     """Move a subscription to another position, and disconnect its consumer"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
-    backend.reception.check(Action.USE_GROUP, cursor, VISITOR.get(), name)
+    backend.reception.check(Action.RESET_SUBSCRIPTION, cursor, VISITOR.get(), name)
     start = start_of(asked.to, "to")
     words = ["subscription", "reset", name, cursor, asked.to]
     if asked.confirm:

@@ -9,7 +9,12 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Right, Who
 from woodpecker.streaming.core.access.names import GROUP
-from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
+from woodpecker.streaming.core.access.permissions import (
+    NEEDS,
+    SUBSCRIPTION_CHANGES,
+    Action,
+    Permissions,
+)
 
 
 def explain(permissions: Permissions, who: Who, action: Action, name: str) -> str:
@@ -24,6 +29,10 @@ def explain(permissions: Permissions, who: Who, action: Action, name: str) -> st
     else:
         has_only_groups = who.groups and not permissions.is_stored
         advice = _advice(f"{GROUP}NAME" if has_only_groups else who.user or "USER", right, name)
+        if action in SUBSCRIPTION_CHANGES:
+            advice = f"that needs manage on its channel, or a grant for its name: {advice}"
+        elif action is Action.USE_SUBSCRIPTION:
+            advice = f"another user's grant reserves that name, so choose another or {advice}"
     if action is Action.OPERATE:
         return f"{who} may not operate this service: {advice}"
     subject = "" if resource is Resource.CLUSTER and not name else f" {name[:300]!r}"

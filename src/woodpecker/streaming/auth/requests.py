@@ -242,7 +242,7 @@ async def _check_change(
             await _check(authorizer, Action.DELETE, name, ask)
         case requests.ScopeSubscription():
             await _check(authorizer, Action.READ, name, ask)
-            authorizer.check(Action.USE_GROUP, request.subscription, name)
+            authorizer.check(Action.USE_SUBSCRIPTION, request.subscription, name)
         case PromoteMirror() | RevertMirror():
             await _check(authorizer, Action.CONFIGURE, name, ask)
         case requests.ChangeChannel(partitions=count):

@@ -87,6 +87,9 @@ class ChannelAuthorizer:
         if refusal is not None or channel is None:
             return refusal
         refusal = self._authorizer.refusal(action, name, self.principal, channel.name)
+        # Whoever manages a channel also manages the subscriptions in its partitions.
+        if refusal is not None and (topic := self._authorizer.topics.get(vcid)):
+            refusal = self._authorizer.refusal(action, name, self.principal, topic)
         if refusal is not None:
             self._authorizer.note(action, name, principal=self.principal, refused=refusal.message)
         return refusal
@@ -155,14 +158,18 @@ class ChannelAuthorizer:
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Action.TRIM, fold, vcid)
+            case requests.OpenCursor(cursor=name, vcid=vcid, attach=False, create=False):
+                refusal = self.subscription_problem(Action.SEE_GROUP, fold, vcid, name)
+            case requests.CommitCursor(cursor=name, vcid=vcid, reset=True):
+                refusal = self.subscription_problem(Action.RESET_SUBSCRIPTION, fold, vcid, name)
             case (
                 OpenShared(name=name, vcid=vcid)
                 | requests.OpenCursor(cursor=name, vcid=vcid)
                 | requests.CommitCursor(cursor=name, vcid=vcid)
             ):
-                refusal = self.subscription_problem(Action.USE_GROUP, fold, vcid, name)
+                refusal = self.subscription_problem(Action.USE_SUBSCRIPTION, fold, vcid, name)
             case requests.DeleteCursor(cursor=name, vcid=vcid):
-                refusal = self.subscription_problem(Action.DELETE_GROUP, fold, vcid, name)
+                refusal = self.subscription_problem(Action.DELETE_SUBSCRIPTION, fold, vcid, name)
             case _:
                 raise members_only()
         if refusal is not None:

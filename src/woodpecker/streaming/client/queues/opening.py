@@ -19,7 +19,12 @@ from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CreateChannel
-from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState
+from woodpecker.streaming.work_frames import (
+    MAY_NOT_ALTER,
+    NO_DEAD_LETTER_CHANNEL,
+    OpenShared,
+    SharedState,
+)
 
 PREFETCH_MAX = 100_000
 _EARLIEST = Start(form=StartForm.EARLIEST)
@@ -121,9 +126,18 @@ async def _inherit(
     # Naming the dead-letter channel requires it to exist, which must not keep a worker from
     # joining queues that are already there.
     existing = replace(whole, start=None, dead_letters=request.dead_letters)
-    found = await asyncio.gather(
-        *(_open(env, info, existing) for info in others), return_exceptions=True
-    )
+    is_joining = request == OpenShared(pchannel="", vcid=0, name=request.name, start=request.start)
+
+    async def align(info: ChannelInfo) -> SharedState:
+        try:
+            return await _open(env, info, existing)
+        except InvalidRequest as error:
+            # Another user's unfinished change must not lock out a worker that asks for none.
+            if is_joining and MAY_NOT_ALTER in str(error):
+                return state
+            raise
+
+    found = await asyncio.gather(*map(align, others), return_exceptions=True)
     for outcome in found:
         if isinstance(outcome, BaseException) and not isinstance(outcome, NotFound):
             raise outcome

@@ -15,6 +15,8 @@
 6. If a read grant other than ``*`` matches the name of a Kafka consumer group, the group belongs to
    the users who may read channels of that name. Otherwise all users may use it, because programs
    have groups with arbitrary names from before there were grants.
+7. Such a grant reserves the name of a subscription or queue too. Resetting, altering or deleting
+   one needs such a grant, or ``manage`` on its channel [C1010].
 """
 
 from __future__ import annotations
@@ -272,11 +274,15 @@ def may_use_group(rules: Rules, who: Who, group: str) -> bool:
     if any(g.right is Right.READ and g.fits(group) for g in grants_of(rules, who)):
         return True
     is_claimed = any(
-        grant.right is Right.READ and grant.names != "*" and grant.fits(group)
+        reserves(grants, group)
         for grants in (*(user.grants for user in rules.users.values()), *rules.groups.values())
-        for grant in grants
     )
     return is_known(rules, who) and not is_claimed
+
+
+def reserves(grants: Iterable[Grant], name: str) -> bool:
+    """Return whether one of these grants reserves the name of a group, subscription or queue."""
+    return any(one.right is Right.READ and one.names != "*" and one.fits(name) for one in grants)
 
 
 def is_known(rules: Rules, who: Who) -> bool:

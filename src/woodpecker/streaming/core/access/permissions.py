@@ -31,6 +31,7 @@ from woodpecker.streaming.core.access.grants import (
     may_use_group,
     patterns_seen,
     possible_topic,
+    reserves,
 )
 
 
@@ -53,6 +54,11 @@ class Action(StrEnum):
     DELETE_GROUP = "delete group"
     SEE_GROUP_SETTINGS = "see the settings of group"
     CONFIGURE_GROUP = "configure group"
+
+    USE_SUBSCRIPTION = "use subscription"
+    RESET_SUBSCRIPTION = "reset subscription"
+    ALTER_SUBSCRIPTION = "alter subscription"
+    DELETE_SUBSCRIPTION = "delete subscription"
 
     SEE_TRANSACTIONAL_ID = "see transactional id"
     USE_TRANSACTIONAL_ID = "use transactional id"
@@ -89,6 +95,10 @@ NEEDS = {
     Action.DELETE_GROUP: Need(Resource.GROUP, Operation.DELETE, Right.READ),
     Action.SEE_GROUP_SETTINGS: Need(Resource.GROUP, Operation.DESCRIBE_CONFIGS, Right.READ),
     Action.CONFIGURE_GROUP: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.READ),
+    Action.USE_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.READ),
+    Action.RESET_SUBSCRIPTION: Need(Resource.GROUP, Operation.READ, Right.READ),
+    Action.ALTER_SUBSCRIPTION: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.READ),
+    Action.DELETE_SUBSCRIPTION: Need(Resource.GROUP, Operation.DELETE, Right.READ),
     Action.SEE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.DESCRIBE, Right.WRITE),
     Action.USE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.WRITE, Right.WRITE),
     Action.ABORT_TRANSACTION: Need(Resource.CLUSTER, Operation.ALTER, Right.WRITE),
@@ -99,6 +109,9 @@ NEEDS = {
     # No grant allows this one, because its holder could give themselves every other permission.
     Action.CHANGE_ACCESS: Need(Resource.CLUSTER, Operation.ALTER),
 }
+SUBSCRIPTION_CHANGES = frozenset(
+    (Action.RESET_SUBSCRIPTION, Action.ALTER_SUBSCRIPTION, Action.DELETE_SUBSCRIPTION)
+)
 
 
 class Permissions:
@@ -203,10 +216,7 @@ class Permissions:
         if self.has_only_acls or action is Action.CHANGE_ACCESS:
             return False
         if resource is Resource.GROUP:
-            reads_channel = bool(topic) and self._by_grant(
-                Action.READ, topic, possible_topic(topic)
-            )
-            return reads_channel or may_use_group(rules, who, name)
+            return self._by_grant_on_group(action, name, topic)
         # The cluster's default retention can empty any topic.
         if action is Action.CONFIGURE_CLUSTER and not self._by_grant(Action.TRIM, WILDCARD, ""):
             return False
@@ -215,6 +225,21 @@ class Permissions:
         if resource is Resource.CLUSTER:
             return is_known(rules, who)
         return may(rules, who, Right.READ, name, topic) is not AccessVerdict.UNSEEN
+
+    def _by_grant_on_group(self, action: Action, name: str, channel: str) -> bool:
+        """Decide about a Kafka group or, if it has a ``channel``, about a subscription [C1010]."""
+        if channel and self.allow(Action.CONFIGURE, channel):
+            return True
+        if action in SUBSCRIPTION_CHANGES:
+            return reserves(grants_of(self._rules, self._who), name)
+        # A reader sees all subscriptions, because they decide how long its messages are kept.
+        if (
+            channel
+            and action is Action.SEE_GROUP
+            and self._by_grant(Action.READ, channel, possible_topic(channel))
+        ):
+            return True
+        return may_use_group(self._rules, self._who, name)
 
 
 def check_effect(acl: Acl) -> None:

@@ -29,7 +29,8 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
     except Refused as error:
         if error.refusal.kind is not ErrorCode.NOT_FOUND or request.start is None:
             raise
-        _check_may_configure(leader, request, QueueSettings())
+        # Whoever may use a name may choose the settings of a new queue, as for a new share group.
+        _check_may_configure(leader, request, QueueSettings(), Action.CONFIGURE_GROUP)
         await _check_target(leader, request, "")
         queue = await leader.queues.open(
             vcid, name, _changed(QueueSettings(), request), request.start
@@ -41,7 +42,7 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         checked = queue.settings.dead_letters
         await _check_target(leader, request, checked)
     before, wanted = queue.settings, _changed(queue.settings, request)
-    _check_may_configure(leader, request, before)
+    _check_may_configure(leader, request, before, Action.ALTER_SUBSCRIPTION)
     await queue.configure(wanted)
     if wanted != before and (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
         what = f"alter subscription {name} of"
@@ -99,11 +100,11 @@ async def _check_target(leader: PchannelLeader, request: OpenShared, stored: str
 
 
 def _check_may_configure(
-    leader: PchannelLeader, request: OpenShared, before: QueueSettings
+    leader: PchannelLeader, request: OpenShared, before: QueueSettings, action: Action
 ) -> None:
     if _changed(before, request) != before:
         refusal = ChannelAuthorizer(leader.context.authorizer).subscription_problem(
-            Action.CONFIGURE_GROUP, leader.sequencer.fold, request.vcid, request.name
+            action, leader.sequencer.fold, request.vcid, request.name
         )
         if refusal is not None:
             raise Refused(refusal)

@@ -1,7 +1,6 @@
 """Answers the requests that describe, change, reset and delete queues.
 
-As for ordinary subscriptions, they take the permission to read the channel, and the ACLs of groups
-apply.
+They take the same permissions as for ordinary subscriptions, and the ACLs of groups apply.
 """
 
 from __future__ import annotations
@@ -56,7 +55,8 @@ class QueueRequests:
         if isinstance(request, ListQueues):
             refusal = self._caller.problem(Action.READ, fold, request.vcid)
         else:
-            action = Action.DELETE_GROUP if isinstance(request, RemoveQueue) else Action.USE_GROUP
+            is_removal = isinstance(request, RemoveQueue)
+            action = Action.DELETE_SUBSCRIPTION if is_removal else Action.RESET_SUBSCRIPTION
             refusal = self._caller.subscription_problem(action, fold, request.vcid, request.name)
         if refusal is not None:
             raise Refused(refusal)

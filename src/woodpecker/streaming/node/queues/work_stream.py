@@ -258,7 +258,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     def _check_permission(self, vcid: int, name: str) -> None:
         fold = self._leader.sequencer.fold
         if refusal := self._channel_authorizer.subscription_problem(
-            Action.USE_GROUP, fold, vcid, name
+            Action.USE_SUBSCRIPTION, fold, vcid, name
         ):
             raise Refused(refusal)
 
