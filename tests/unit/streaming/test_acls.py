@@ -78,7 +78,7 @@ async def test_a_subscription_needs_the_acls_of_a_group(shared):
         theirs, channel = await admin.open_channel("db"), await ann.open_channel("db")
         async with theirs.subscribe("other", shared=shared):
             pass
-        with denied("(see group|use subscription) 'other'"):
+        with denied("use subscription"):
             async with channel.subscribe("other", shared=shared):
                 pass
         async with channel.subscribe("mine", shared=shared) as subscription:

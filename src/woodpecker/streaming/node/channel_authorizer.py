@@ -158,8 +158,6 @@ class ChannelAuthorizer:
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Action.TRIM, fold, vcid)
-            case requests.OpenCursor(cursor=name, vcid=vcid, attach=False, create=False):
-                refusal = self.subscription_problem(Action.SEE_GROUP, fold, vcid, name)
             case requests.CommitCursor(cursor=name, vcid=vcid, reset=True):
                 refusal = self.subscription_problem(Action.RESET_SUBSCRIPTION, fold, vcid, name)
             case (

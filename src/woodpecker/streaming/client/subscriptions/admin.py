@@ -162,9 +162,19 @@ class SubscriptionAdmin:
         if (queue := await self._queue(name, locate=True)) is not None:
             done, where, is_done = _done_of(queue), queue.where, _done_in_queue(queue)
         else:
-            state = await self.state(name)
+            state = await self._seen(name)
             done, where, is_done = state.done, state.where, _acknowledged(state)
         return await self.count(start_at(done), await self.end(), where, count_for_s, is_done)
+
+    async def _seen(self, name: str) -> CursorState:
+        """Like ``state``, but also for a name that the caller may list and may not use [C1010]."""
+        try:
+            return await self.state(name)
+        except InvalidRequest:
+            for state in await self.states():
+                if state.cursor == name:
+                    return state
+            raise
 
     async def count_from(self, start: Start, count_for_s: float) -> Lag:
         """Count the messages from ``start`` to the current end of the channel."""
