@@ -77,7 +77,7 @@ class GroupLog(ShareLog, Protocol):
 class Groups(Protocol):
     """Finds the coordinator and the log of each consumer group.
 
-    The node itself deletes groups that have been empty for 7 days.
+    The node itself deletes unused groups once the messages at their offsets are gone.
     """
 
     async def coordinator(self, group: str) -> str:

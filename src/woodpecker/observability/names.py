@@ -234,6 +234,12 @@ class Gauge(Name):
         ("pchannel",),
         "age of the oldest Kafka transaction that is open in a partition or a group",
     )
+    KAFKA_STORED_GROUPS = (
+        "kafka_stored_groups",
+        "groups",
+        ("pchannel",),
+        "consumer groups that a log stores, including unused ones",
+    )
     KAFKA_SESSIONS = (
         "kafka_producer_sessions",
         "sessions",

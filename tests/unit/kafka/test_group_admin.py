@@ -87,6 +87,24 @@ async def test_lag_leaves_out_messages_that_were_removed():
 
 
 @on_virtual_time
+async def test_an_unused_group_keeps_its_offsets_while_their_messages_exist(monkeypatch):
+    monkeypatch.setattr("woodpecker.kafka.backend.groups.EXPIRE_MS", 5_000)
+    monkeypatch.setattr("woodpecker.streaming.core.groups.records.KEPT_US", 1_000_000)
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("a")
+        await client.produce("a", batch(b"1", b"2", b"3"))
+        await commit(client, "behind", "a", 1)
+        await commit(client, "current", "a", 3)
+        await service.runtime.sleep_ms(30_000)
+        assert lags(await admin_of(service).describe("behind")) == [("a", 0, 1, 2)]
+        await (await service.native.open_channel("a")).trim("latest")
+        await service.runtime.sleep_ms(30_000)
+        assert "behind" not in service.context.groups.log_of("behind").groups
+        assert lags(await admin_of(service).describe("current")) == [("a", 0, 3, 0)]
+
+
+@on_virtual_time
 async def test_listing_groups_does_not_list_all_topics_for_each_group(monkeypatch):
     async with a_service() as service:
         client, topics = service.connect(), service.context.topics

@@ -190,13 +190,15 @@ async def test_a_replaced_coordinator_gives_no_answer_from_its_outdated_table(qu
 @on_virtual_time
 async def test_a_long_transaction_is_left_alone_and_keeps_its_group(monkeypatch):
     monkeypatch.setattr(groups, "KEPT_US", 1)
+    monkeypatch.setattr(groups, "IDLE_OFFSETS_MAX", 0)
     async with a_cluster() as cluster:
         producer = await a_producer(cluster, timeout_ms=3_600_000)
         await producer.write(b"1", 1)
         assert not await producer.end()
         await producer.write(b"2", 2)
         await cluster.runtime.sleep_ms(70_000)
-        await cluster.brokers["n3"].context.groups.log_of(GROUP)._expire()
+        led = cluster.brokers["n3"].context.groups
+        await led.log_of(GROUP)._expire(led._ask)
         assert await cluster.offset(stable=False) == 1
         assert not await producer.end()
         assert await state_of(cluster) == ([b"1", b"2"], [b"1", b"2"], 2)

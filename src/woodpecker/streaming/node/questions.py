@@ -13,7 +13,7 @@ from typing import Protocol
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.groups.members import ConsumerGroup
-from woodpecker.streaming.core.groups.records import Committed, Group, changes, expired
+from woodpecker.streaming.core.groups.records import Committed, Group, changes, idle
 from woodpecker.streaming.core.groups.share import ShareGroup
 from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.offsets import Offsets
@@ -183,9 +183,9 @@ class SequencedState:
             before = None
         return changes(before, offsets, self._sequencer.next_tick)
 
-    def expired_groups(self) -> list[str]:
-        """Return the groups that have not been used for so long that they may be deleted."""
-        return expired(self._fold.groups, self._sequencer.next_tick)
+    def idle_groups(self) -> dict[str, Group]:
+        """Return the groups that have not been used for a long time."""
+        return idle(self._fold.groups, self._sequencer.next_tick)
 
     def has_pending_offsets(self, group: str) -> bool:
         """Return whether an open transaction has offsets of a group."""

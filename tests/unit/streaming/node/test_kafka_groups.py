@@ -126,7 +126,11 @@ async def test_groups_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch):
         await cluster.runtime.sleep_ms(55_000)
         assert set(log.groups) == {"idle", "busy", "left"}
         await cluster.runtime.sleep_ms(15_000)
-        assert set(log.groups) == {"busy"}
+        assert set(log.groups) == {"idle", "busy"}
+        await log.commit("newer", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
+        monkeypatch.setattr(rules, "IDLE_OFFSETS_MAX", rules.GROUP_OFFSETS + 1)
+        await cluster.runtime.sleep_ms(70_000)
+        assert set(log.groups) == {"newer", "busy"}
 
 
 @on_virtual_time

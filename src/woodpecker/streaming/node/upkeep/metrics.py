@@ -198,6 +198,7 @@ class Counts:
         oldest_us = min((txns[0].tick for txns in fold.open_txns.values()), default=now_us)
         for name, value in (
             (Gauge.KAFKA_TXN_OLDEST, max(0, now_us - oldest_us) / 1000),
+            (Gauge.KAFKA_STORED_GROUPS, len(fold.groups)),
             (Gauge.STREAM_RATE_STATE, _MODES[rate.mode]),
             (Gauge.STREAM_TXN_OPEN, len(fold.open)),
             (Gauge.STREAM_TXN_IGNORED, fold.open.ignored),
