@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from woodpecker.client import holds
+from woodpecker.client import holds, snapshot_leftovers
 from woodpecker.client.cursor import cursors_of, ordinary_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.objects import LogObjects
@@ -145,12 +145,22 @@ class SnapshotLog:
         """Store a snapshot of ``count`` messages, without listing it."""
         snapshot = await upload(self.env, self.name, self._log_id, owner.name, number, file)
         head = Head(owner=owner, snapshot=snapshot, places=places, messages=count)
-        await self._objects.put(
-            channel_snapshots.head_name(owner.name, snapshot),
-            records.encode_snapshot_head(head),
-            storage=await self._objects.current_storage(),
-        )
+        try:
+            await self._objects.put(
+                channel_snapshots.head_name(owner.name, snapshot),
+                records.encode_snapshot_head(head),
+                storage=await self._objects.current_storage(),
+            )
+        except BaseException:
+            await self.discard(head)
+            raise
         return head
+
+    async def discard(self, head: Head) -> None:
+        """Delete the caller's own snapshot, which will never be listed [C1071]. Raises: nothing."""
+        name, snapshot = head.owner.name, head.snapshot
+        names = [channel_snapshots.head_name(name, snapshot), *snapshots.part_names(name, snapshot)]
+        await snapshot_leftovers.discard(self.env, self.name, self._log_id, names)
 
     async def swap(self, owner: Owner, before: Kept, after: Kept) -> bool:
         """Replace a list unless somebody else has changed it, and return whether it is as wanted."""

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from itertools import chain
 
+from woodpecker.client import snapshot_leftovers
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.notes import complete_anchor
@@ -28,6 +29,7 @@ from woodpecker.core.collect import (
 )
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.core.snapshots import OBJECT_PREFIX
 from woodpecker.core.staleness import stale_error
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.observability.names import Counter, Span
@@ -57,17 +59,19 @@ async def collect_log(
             if not await is_noted(env, manifest, search.notes):
                 await env.pending_notes.write(manifest)
             await complete_anchor(env, manifest, search.notes)
-        for storage in manifest.storages:
+        for number, storage in enumerate(manifest.storages):
             count += await _collect_files(env, manifest, storage)
             if not files_only:
-                count += await _collect_objects(env, manifest, env.places.objects(storage))
+                count += await _collect_objects(env, manifest, number)
     env.observer.count(Counter.GC_DELETED, count)
     return count
 
 
-async def _collect_objects(env: Environment, manifest: Manifest, objects: ObjectStore) -> int:
-    count = 0
+async def _collect_objects(env: Environment, manifest: Manifest, storage: int) -> int:
+    objects, count = env.places.objects(manifest.storages[storage]), 0
+    of_snapshots, parts = keys.objects_prefix(manifest.log_id) + OBJECT_PREFIX, list[ObjectInfo]()
     async for batch in _batches(_pages(objects, manifest)):
+        parts += [info for info in batch if info.key.startswith(of_snapshots)]
         items = [(info.key, item) for info in batch if (item := item_of(info)) is not None]
         collector = await _collector(env, manifest, [item for _, item in items])
         for key, item in items:
@@ -77,6 +81,7 @@ async def _collect_objects(env: Environment, manifest: Manifest, objects: Object
         if doomed:
             await objects.delete(sorted(doomed))
         count += len(doomed)
+    await snapshot_leftovers.remove_listed(env, manifest, storage, parts)
     return count
 
 

@@ -147,7 +147,9 @@ class Replica(BaseReplica):
         Raises:
             InvalidRequest: There is no ``save``, the client is read-only, or one of the replica's
                 own functions made the call.
-            Unavailable, OutcomeUnknown: The store did not answer. It is safe to repeat the call.
+            NotWritten: The snapshot would leave too little room on the store's disk.
+            Unavailable, OutcomeUnknown, Conflict: The store did not answer, or the upload stood
+                still for too long. It is safe to repeat the call.
         """
         self._check()
         self._check_caller("snapshot")

@@ -6,9 +6,12 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
+from os import SEEK_END
 from tempfile import SpooledTemporaryFile
 
 from woodpecker.client import holds, retention
+from woodpecker.client import snapshot_leftovers as leftovers
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.objects import LogObjects
@@ -16,16 +19,25 @@ from woodpecker.client.snapshot_checks import ADVICE, PARTS_AT_ONCE, read_parts
 from woodpecker.codec import records
 from woodpecker.codec.checksum import Checksum
 from woodpecker.core import snapshots
+from woodpecker.core.disk_space import Copy, may_copy
 from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import check_free
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.core.staleness import StaleMetadata
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest, OutOfRange
+from woodpecker.errors import (
+    AlreadyExists,
+    Conflict,
+    Corrupt,
+    InvalidRequest,
+    NotWritten,
+    OutOfRange,
+)
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import Buffer
 
 PART_BYTES = 8 << 20
+IDLE_ON_FULL_DISK_MS = 10_000  # a running upload to a local disk stores a part far more often
 
 _log = logging.getLogger("woodpecker.replica")
 
@@ -53,27 +65,83 @@ class SnapshotFile(SpooledTemporaryFile[bytes]):
 async def upload(
     env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile
 ) -> Snapshot:
-    """Store a file as the parts of a snapshot, a few at a time. Raises: InvalidRequest if it is empty."""
-    objects = LogObjects(env, log, log_id)
-    storage = await objects.current_storage()
-    token, digest, parts = env.runtime.token(), Checksum(), 0
+    """Store a file as the parts of a snapshot, or else delete those that were stored [C1071].
 
-    async def put(numbered: tuple[int, bytes]) -> None:
-        name = snapshots.part_name(replica, seq, token, numbered[0])
-        await objects.put(name, numbered[1], storage=storage)
-
-    file.seek(0)
-    while wave := [data for _ in range(PARTS_AT_ONCE) if (data := file.read(PART_BYTES))]:
-        for data in wave:
-            digest.update(data)
-        await together(put, list(enumerate(wave, parts)))
-        parts += len(wave)
-    if not parts:
+    Raises:
+        InvalidRequest: it is empty.
+        NotWritten: a local disk has no room for it.
+        Conflict: it stood still for so long that another process has deleted its parts.
+    """
+    if not (size_bytes := file.seek(0, SEEK_END)):
         raise InvalidRequest(
             f"log {log!r}: save= wrote nothing to the file that it was given, so no "
             "snapshot was saved; it must write at least one byte, even for an empty state"
         )
+    manifest = await env.catalog.read(log, log_id=log_id)
+    await _make_room(env, manifest, replica, size_bytes)
+    objects, token, digest = LogObjects(env, log, log_id), env.runtime.token(), Checksum()
+    parts, begun = -(-size_bytes // PART_BYTES), list[str]()
+
+    def read(part: int) -> bytes:
+        file.seek(part * PART_BYTES)
+        return file.read(PART_BYTES)
+
+    async def put(numbered: tuple[int, bytes]) -> None:
+        begun.append(name := snapshots.part_name(replica, seq, token, numbered[0]))
+        await objects.put(name, numbered[1], storage=manifest.storage)
+
+    try:
+        digest.update(read(0))
+        for first in range(1, parts, PARTS_AT_ONCE):
+            # Others write to the same disk meanwhile.
+            await _check_room(env, manifest, size_bytes - (first - 1) * PART_BYTES, size_bytes)
+            wave = [(at, read(at)) for at in range(first, min(first + PARTS_AT_ONCE, parts))]
+            for _, data in wave:
+                digest.update(data)
+            await together(put, wave)
+        await put((0, read(0)))
+    except BaseException as error:
+        await leftovers.discard(env, log, log_id, begun)
+        if isinstance(error, AlreadyExists):
+            raise Conflict(
+                f"log {log!r}: the upload of a snapshot stood still for so long that its parts "
+                "were deleted; try again"
+            ) from error
+        raise
     return Snapshot(seq=seq, token=token, parts=parts, digest=digest.hex)
+
+
+async def _make_room(env: Environment, manifest: Manifest, replica: str, size_bytes: int) -> None:
+    """Delete what killed savers have left. Raises: NotWritten: the snapshot does not fit."""
+    # A small one saves the request. Once it is listed, earlier leftovers become garbage [C253].
+    if size_bytes > PART_BYTES:
+        await leftovers.remove_abandoned(env, manifest, snapshots.prefix_of(replica))
+    try:
+        await _check_room(env, manifest, size_bytes, size_bytes)
+    except NotWritten:
+        every = snapshots.OBJECT_PREFIX
+        remove = partial(leftovers.remove_abandoned, env, manifest, every, IDLE_ON_FULL_DISK_MS)
+        if await remove():
+            await env.runtime.sleep_ms(IDLE_ON_FULL_DISK_MS)
+            await remove()
+        await _check_room(env, manifest, size_bytes, size_bytes)
+
+
+async def _check_room(
+    env: Environment, manifest: Manifest, left_bytes: int, size_bytes: int
+) -> None:
+    """Raise NotWritten if the rest of a snapshot would take a server's own room on a local disk."""
+    url = manifest.storages[manifest.storage]
+    if (disk := await env.disks.measure(url)) is None:
+        return
+    # How much it must leave depends on its whole size.
+    before = replace(disk, free_bytes=disk.free_bytes + size_bytes - left_bytes)
+    if not may_copy(before, size_bytes, Copy.SNAPSHOT):
+        raise NotWritten(
+            f"log {manifest.name!r}: a snapshot of {size_bytes:,} bytes would leave too little room "
+            f"in {env.disks.name_of(url)}, so it was not saved. The earlier ones stay valid. Free "
+            "space there, keep fewer snapshots, or give them a larger disk"
+        )
 
 
 class SnapshotStore:
@@ -118,7 +186,13 @@ class SnapshotStore:
         """Upload a snapshot, and list it unless somebody has listed one as new meanwhile [C252]."""
         new = await upload(self._env, self._log, self._log_id, self._name, seq, file)
         new = replace(new, losses=self._losses or 0)
-        losses = (await self._manifest()).losses
+        parts = snapshots.part_names(self._name, new)
+        discard = partial(leftovers.discard, self._env, self._log, self._log_id, parts)
+        try:
+            losses = (await self._manifest()).losses
+        except BaseException:
+            await discard()
+            raise
 
         def decide(found: records.Cursor | None) -> records.Cursor | None:
             stored = self._listed_in(found)
@@ -130,7 +204,10 @@ class SnapshotStore:
             position = snapshots.needed_from(kept, keep, found.position if valid == stored else 0)
             return replace(found, position=position, data=records.encode_snapshots(kept))
 
-        await cursors_of(self._env).change(self._log_id, self._cursor, decide)
+        # If this fails, the snapshot may still be listed.
+        after = await cursors_of(self._env).change(self._log_id, self._cursor, decide)
+        if new not in self._listed_in(after.cursor):
+            await discard()
 
     async def clean_up(self) -> Kept:
         """Trim the log, delete the parts that nobody needs [C253], and return the list."""

@@ -191,6 +191,7 @@ class Copy(Enum):
 
     REWRITE = auto()  # a merge, move or compaction, which replaces objects that then go
     BULK = auto()  # a round, a large slice or a restore
+    SNAPSHOT = auto()  # of a replica, which frees messages only if it trims them
     JOIN = auto()  # it frees nothing
 
 
@@ -204,6 +205,9 @@ def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:
     floor_bytes = min(headroom_bytes // 2, 8 * size_bytes)
     if kind is Copy.REWRITE:
         floor_bytes = min(floor_bytes, _for_records_bytes(disk))
+    elif kind is Copy.SNAPSHOT:
+        # A large one leaves producers as much again as the headroom, which they cannot use.
+        floor_bytes = min(2 * headroom_bytes, headroom_bytes // 2 + 4 * size_bytes)
     elif kind is Copy.JOIN:
         floor_bytes = headroom_bytes + size_bytes
     return not headroom_bytes or disk.free_bytes - size_bytes >= floor_bytes

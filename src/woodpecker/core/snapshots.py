@@ -10,6 +10,10 @@ further than the oldest listed snapshot.
 [C253] Parts are deleted only if their snapshot is not listed and is older than the newest listed
 one, because then it can never be listed. A slow saver therefore never lists a snapshot whose parts
 another one has deleted. Whoever deletes checks for a hold first [L33].
+
+[C1071] A saver stores the first part last, and deletes its parts if it knows that they will never
+be listed. Others delete the parts of an upload only after they have created that first part as an
+empty *fence*. Objects are immutable, so its saver can then never finish.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ from woodpecker.lazy_dataclasses import dataclass
 CURSOR_PREFIX = "woodpecker.snapshots."
 OBJECT_PREFIX = "woodpecker.snapshots/"
 MOST_KEPT = 100
+FENCE = b""
 
 _PART = re.compile(r"([0-9]{20})-([0-9a-f]{32})-[0-9]{6,}\Z")
 
@@ -98,6 +103,31 @@ def is_garbage(kept: Kept, replica: str, name: str) -> bool:
     return all(snapshot.token != found[2] for snapshot in kept)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Upload:
+    """A snapshot without its first part. ``parts`` are the names of the others that exist."""
+
+    replica: str
+    token: str
+    first_part: str
+    parts: tuple[str, ...]
+
+
+def unfinished(sizes: Mapping[str, int]) -> list[Upload]:
+    """Return the uploads among some objects whose first part is missing, or is a fence [C1071]."""
+    later: dict[tuple[str, int, str], list[str]] = {}
+    for name in sizes:
+        replica, _, rest = name.removeprefix(OBJECT_PREFIX).partition("/")
+        if found := _PART.match(rest):
+            upload = replica, int(found[1]), found[2]
+            if name != (first := part_name(*upload, 0)) and not sizes.get(first):
+                later.setdefault(upload, []).append(name)
+    return [
+        Upload(replica=one[0], token=one[2], first_part=part_name(*one, 0), parts=tuple(parts))
+        for one, parts in later.items()
+    ]
+
+
 def can_restore(kept: Kept, replica: str, objects: Collection[str], earliest: int) -> bool:
     """Whether a replica can start from a copy with these objects and the entries from ``earliest``."""
     whole = (one for one in kept if all(name in objects for name in part_names(replica, one)))
@@ -125,6 +155,7 @@ def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, Snap
         if (found := _PART.match(rest)) and sizes[name] < part_bytes:
             parts = int(rest.rpartition("-")[2]) + 1
             snapshot = Snapshot(seq=int(found[1]), token=found[2], parts=parts, digest="")
-            if all(part in sizes for part in part_names(replica, snapshot)):
+            # An empty part is a fence.
+            if all(sizes.get(part) for part in part_names(replica, snapshot)):
                 newest[replica] = snapshot
     return newest

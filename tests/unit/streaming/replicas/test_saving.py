@@ -390,3 +390,16 @@ def test_only_an_empty_state_does_without_the_tombstones_whose_values_are_gone_n
 ):
     point = ReadPoint(position=Position(9), tombstones_end=removed, clean_end=clean)
     assert needless_tombstones(place, point) == needless
+
+
+@on_virtual_time
+async def test_a_save_that_fails_after_its_upload_deletes_its_objects(monkeypatch):
+    async def unreachable(*_):
+        raise wp.Unavailable("no leader")
+
+    async with database() as db, Rows().of(db.rows, db.saved) as replica:
+        await write_round(db, "a", replica)
+        monkeypatch.setattr(replica._leaders, "check", unreachable)
+        with pytest.raises(wp.Unavailable):
+            await replica.snapshot()
+        assert await db.saved.objects.list() == []

@@ -202,6 +202,7 @@ class ChannelReplica(BaseReplica):
         Raises:
             InvalidRequest: There is no ``save``, the log's client is read-only, a permission is
                 missing, or one of the replica's own functions made the call.
+            NotWritten: The snapshot would leave too little room on the disk of its log.
             Unavailable, OutcomeUnknown, Conflict: The store or the service did not answer, or other
                 replicas kept saving first. It is safe to repeat the call.
         """

@@ -281,6 +281,27 @@ class Snapshots:
         """Upload a snapshot and list it, or return None if another has made it useless [C850]."""
         number = channel_snapshots.next_number(found.kept)
         head = await self._call(self._log.upload(self.owner, number, file, places, count))
+        may_be_listed = False
+        try:
+            if not await self._still_fits(places, found):
+                return None
+            while True:
+                found = await self.survey(earlier=found)
+                if may_be_listed := head.snapshot in found.kept:
+                    return head
+                newest = found.newest.places if found.newest else ()
+                kept = channel_snapshots.listed(found.kept, head, keep, found.faults, newest)
+                if kept is None:
+                    return None
+                may_be_listed = True
+                if await self._call(self._log.swap(self.owner, found.kept, kept)):
+                    return head
+        finally:
+            if not may_be_listed:
+                await self._call(self._log.discard(head))
+
+    async def _still_fits(self, places: tuple[Place, ...], found: Survey) -> bool:
+        """Whether the channel continues a state. Raises: OutOfRange, unless a newer one is saved."""
         # The replica may not have noticed yet that a trim or a restore has cut off its state.
         try:
             await self._channel.check(places)
@@ -288,17 +309,10 @@ class Snapshots:
             # Another replica may have saved and trimmed during the upload.
             later = (await self.survey(earlier=found)).newest
             if later is not None and not channel_snapshots.covers(places, later.places):
-                return None
+                return False
             text = f"{self.owner} cannot save its state: {without_advice(error)}"
             raise OutOfRange(text, earliest=error.earliest) from error
-        while True:
-            found = await self.survey(earlier=found)
-            newest = found.newest.places if found.newest else ()
-            kept = channel_snapshots.listed(found.kept, head, keep, found.faults, newest)
-            if kept is None or head.snapshot in found.kept:
-                return head if head.snapshot in found.kept else None
-            if await self._call(self._log.swap(self.owner, found.kept, kept)):
-                return head
+        return True
 
     async def release(self, keep: int, *, trims: bool) -> None:
         """Give up the messages and objects that the listed snapshots do not need [C851, C852]."""

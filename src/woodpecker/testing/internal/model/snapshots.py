@@ -92,6 +92,63 @@ class SnapshotsModel(Model[State]):
         return state
 
 
+FIRST, SECOND = (snapshots.part_name(NAME, 1, "0" * 32, part) for part in (0, 1))
+LOOK, FENCE = "looks for uploads", "fences"
+
+
+class Uploading(NamedTuple):
+    """``sizes`` are those of the objects, and ``found`` is what each collector has seen."""
+
+    saved: int = 0
+    collected: tuple[int, ...] = (0, 0)
+    found: tuple[tuple[str, ...], ...] = ((), ())
+    sizes: frozenset[tuple[str, int]] = frozenset()
+    is_listed: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LeftoversModel(Model[Uploading]):
+    """Two collectors take a saver for dead at any moment [C1071]."""
+
+    saving: tuple[str, ...] = (SECOND, FIRST, LIST)
+    collecting: tuple[str, ...] = (LOOK, FENCE, DELETE)
+    heeds_refusals: bool = True
+
+    def starts(self) -> list[Uploading]:
+        return [Uploading()]
+
+    def fault(self, state: Uploading) -> str | None:
+        is_whole = state.sizes == {(FIRST, 1), (SECOND, 1)}
+        return "a listed snapshot lacks a part" if state.is_listed and not is_whole else None
+
+    def moves(self, state: Uploading) -> Iterator[tuple[str, Uploading]]:
+        if state.saved < len(self.saving):
+            step, after = self.saving[state.saved], state._replace(saved=state.saved + 1)
+            if step == LIST:
+                yield "the saver lists", after._replace(is_listed=True)
+            elif step not in dict(state.sizes):
+                yield f"the saver stores {step}", after._replace(sizes=state.sizes | {(step, 1)})
+        for number, done in enumerate(state.collected):
+            if done < len(self.collecting) and (after_step := self._collect(state, number)):
+                yield f"collector {number} {self.collecting[done]}", after_step
+
+    def _collect(self, state: Uploading, number: int) -> Uploading | None:
+        done, found = [*state.collected], [*state.found]
+        step, sizes = self.collecting[done[number]], dict(state.sizes)
+        done[number] += 1
+        if step == LOOK:
+            found[number] = tuple(x for one in snapshots.unfinished(sizes) for x in one.parts)
+        elif not found[number]:
+            return None
+        elif step == DELETE:
+            sizes = {name: size for name, size in sizes.items() if name not in found[number]}
+        elif sizes.setdefault(FIRST, len(snapshots.FENCE)) and self.heeds_refusals:
+            return None
+        return state._replace(
+            collected=tuple(done), found=tuple(found), sizes=frozenset(sizes.items())
+        )
+
+
 def _is_unlisted(kept: Kept, replica: str, name: str) -> bool:
     return all(name not in snapshots.part_names(replica, one) for one in kept)
 
@@ -117,6 +174,7 @@ SNAPSHOTS = cases.Part(
             name="three savers replace damaged snapshots",
             make=partial(SnapshotsModel, finds_damage=True),
         ),
+        cases.World(name="two collectors remove an upload", make=LeftoversModel),
     ),
     mutants=(
         _mutant("a part of the newest seq is garbage", is_garbage=_is_not_newer, finds_damage=True),
@@ -124,5 +182,13 @@ SNAPSHOTS = cases.Part(
         _mutant("the last saver wins", listed=lambda kept, new, keep, _: (new, *kept)[:keep]),
         _mutant("every unlisted part is garbage", is_garbage=_is_unlisted),
         _mutant("the trim goes to the newest", needed_from=lambda kept, *_: kept[0].seq, keep=2),
+        cases.Mutant(
+            name="an upload is deleted without a fence",
+            make=partial(LeftoversModel, collecting=(LOOK, DELETE)),
+        ),
+        cases.Mutant(
+            name="an upload is deleted although its fence was refused",
+            make=partial(LeftoversModel, heeds_refusals=False),
+        ),
     ),
 )
