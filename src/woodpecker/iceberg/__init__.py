@@ -11,7 +11,7 @@ Most modules of this package import pyiceberg, so callers load them only after `
    at a gap. The sinks of one process take turns (``room.py``).
 2. ``conversion.py`` builds rows with the builders of ``arrow``. For a new field, ``fields.py``
    chooses a type, and ``schema.py`` adds the column in a commit of its own. ``placing.py`` finds
-   another column for a value that does not fit.
+   another column for a value that does not fit, and ``schema.py`` then renames the first.
 3. ``files.py`` builds Parquet files on the local disk, and ``storage.py`` uploads them.
 4. The sink looks at the table again, and commits the files with their positions unless another sink
    has committed (``commits.py``). It then moves the subscription, and stores its report there

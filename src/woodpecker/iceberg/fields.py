@@ -31,6 +31,7 @@ _Siblings = dict[str, pa.DataType]
 _Adder = Callable[["pa.Field[Any]", int, _Siblings], "pa.DataType | None"]
 _LABELS: dict[pa.DataType, str] = {
     pa.bool_(): "boolean",
+    pa.int32(): "int",
     pa.int64(): "long",
     pa.float64(): "double",
     pa.string(): "string",
@@ -101,9 +102,11 @@ def leaf_type(kind: pa.DataType) -> pa.DataType:
 
 
 def label_of(kind: pa.DataType) -> str:
-    """Name a type that ``type_to_hold`` has chosen, for the name of its column."""
+    """Name the type of a column's single values, for the name of that column."""
     leaf = leaf_type(kind)
-    return f"decimal_{leaf.scale}" if isinstance(leaf, pa.Decimal128Type) else _LABELS[leaf]
+    if isinstance(leaf, pa.Decimal128Type):
+        return f"decimal_{leaf.scale}"
+    return _LABELS.get(leaf, "first")
 
 
 def type_to_hold(value: object, shape: pa.DataType) -> pa.DataType | None:
@@ -113,7 +116,7 @@ def type_to_hold(value: object, shape: pa.DataType) -> pa.DataType | None:
         values, kind = items_in(values, kind), item_type(kind)
     if pa.types.is_struct(kind) or not values:
         return None
-    inference = Inference(by_majority=False)
+    inference = Inference(by_majority=True)
     inference.add([{"": one} for one in values])
     leaf = _storable_value(inference.open_fields().field(0).type)
     return None if leaf is None or leaf == JSON else with_values(shape, lambda *_: leaf)

@@ -132,7 +132,10 @@ class Table(Protocol):
         """Return whether the loaded table has neither a snapshot nor rows of its progress [C326]."""
 
     async def add_fields(self, found: pa.Schema, origin: Origin) -> None:
-        """Add columns for those of these fields that have none. Raises: Conflict: try again."""
+        """Add columns for the fields that have none, and rename those that lack valid values [C1050].
+
+        Raises: Conflict: try again.
+        """
 
     async def write(self, batch: Batch) -> None:
         """Add rows to the files of the next commit. A later call may raise its errors."""

@@ -18,8 +18,15 @@ from pyiceberg.table.update.schema import UpdateSchema
 
 from woodpecker.arrow.rows import TIME, Column
 from woodpecker.errors import InvalidRequest
-from woodpecker.iceberg.core.names import column_name, comment_for, source_of
-from woodpecker.iceberg.fields import JSON, leaf_type
+from woodpecker.iceberg.core.names import (
+    column_name,
+    comment_for,
+    is_partial,
+    partial_comment,
+    source_of,
+    split_fields,
+)
+from woodpecker.iceberg.fields import JSON, item_type, label_of, leaf_type
 from woodpecker.iceberg.ports import Batch
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -107,6 +114,26 @@ def add_columns(
 ) -> None:
     """Add a column for each field of ``wanted`` that has none. No column gets a ``taken`` name."""
     _add_to(update, (), schema.as_struct(), pa.struct(wanted), list(taken), _reserved(own))
+
+
+@dataclass(frozen=True, slots=True)
+class Renaming:
+    """The new name and comment of the column at ``path``."""
+
+    path: tuple[str, ...]
+    name: str
+    comment: str
+
+
+def renamings(
+    schema: Schema, own: pa.Schema, wanted: pa.Schema, taken: Iterable[str]
+) -> list[Renaming]:
+    """Name each column after its type if ``wanted`` has others for its field's valid values [C1050].
+
+    Iceberg cannot change ``long`` to ``double``. Under the field's name, the column would give
+    ``sum(total)`` a wrong result, whereas a missing column fails the query.
+    """
+    return list(_renamings((), schema.as_struct(), pa.struct(wanted), list(taken), _reserved(own)))
 
 
 def _reserved(own: pa.Schema) -> tuple[str, ...]:
@@ -213,17 +240,52 @@ def _add_to(
     elif isinstance(kind, types.MapType):
         _add_to(update, (*path, "value"), kind.value_type, wanted.item_type, ["value"])
     elif isinstance(kind, types.StructType):
-        columns: dict[str, types.NestedField] = {}
-        for column in kind.fields:
-            if column.name not in reserved and _read(column, []) is not None:
-                columns.setdefault(source_of(column.name, column.doc)[0], column)
+        columns = _by_field(kind, reserved)
         for field in wanted:
             if (known := columns.get(field.name)) is not None:
                 _add_to(update, (*path, known.name), known.field_type, field.type, [])
         new = [field for field in wanted if field.name not in columns]
         taken = [*taken, *(column.name for column in kind.fields)]
+        # An old query for a renamed column must not find another field under that name.
+        given_up = (name for name, column in columns.items() if is_partial(column.doc))
+        taken += [column_name(name, (), reserved) for name in given_up]
         for column in _new_columns(new, taken, count(1), reserved):
             update.add_column((*path, column.name), column.field_type, column.doc)
+
+
+def _by_field(kind: types.StructType, reserved: tuple[str, ...]) -> dict[str, types.NestedField]:
+    columns: dict[str, types.NestedField] = {}
+    for column in kind.fields:
+        if column.name not in reserved and _read(column, []) is not None:
+            columns.setdefault(source_of(column.name, column.doc)[0], column)
+    return columns
+
+
+def _renamings(
+    path: tuple[str, ...],
+    kind: types.IcebergType,
+    wanted: Any,  # noqa: ANN401  any Arrow type
+    taken: list[str],
+    reserved: tuple[str, ...] = (),
+) -> Iterator[Renaming]:
+    if isinstance(kind, types.ListType):
+        yield from _renamings((*path, "element"), kind.element_type, item_type(wanted), [])
+    elif isinstance(kind, types.MapType):
+        yield from _renamings((*path, "value"), kind.value_type, item_type(wanted), [])
+    elif isinstance(kind, types.StructType):
+        columns, split = _by_field(kind, reserved), split_fields(wanted.names)
+        taken = [*taken, *(column.name for column in kind.fields)]
+        for field in wanted:
+            if (column := columns.get(field.name)) is None:
+                continue
+            at = (*path, column.name)
+            yield from _renamings(at, column.field_type, field.type, [])
+            if field.name in split and (
+                not is_partial(column.doc) or column.name == column_name(field.name, (), reserved)
+            ):
+                others = [name for name in taken if name != column.name]
+                taken.append(column_name(f"{field.name}_{label_of(field.type)}", others, reserved))
+                yield Renaming(at, taken[-1], partial_comment(field.name, column.doc))
 
 
 def _new_columns(

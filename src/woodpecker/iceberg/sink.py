@@ -214,8 +214,8 @@ class _Attempt:
             self._tell_of_start(subscriptions)
         await topic.subscribe(stored.subscription)
         await topic.hold(stored.subscription, positions.places, may_rewind=True)
-        if self._sink.given:
-            await self._add_fields(self._sink.given, Origin.DECLARED)
+        # Even without given fields, this renames the columns that an earlier sink has split.
+        await self._add_fields(self._sink.given, Origin.DECLARED)
 
     async def _may_be_rolled_back(self) -> bool:
         try:

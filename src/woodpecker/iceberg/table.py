@@ -26,7 +26,14 @@ from woodpecker.iceberg.fields import Origin, check_given, extended
 from woodpecker.iceberg.files import Files
 from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
-from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
+from woodpecker.iceberg.schema import (
+    Layout,
+    Renaming,
+    add_columns,
+    layout_of,
+    new_schema,
+    renamings,
+)
 from woodpecker.iceberg.storage import close_local, is_relative, sync_local, unbuffered, upload
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -248,15 +255,35 @@ class BlockingTable:
         table, fields = self._table, extended(self.layout.fields, found, origin)
         if fields != self.layout.fields:
             before = set(table.schema().column_names)
-            taken = [field.name for spec in table.specs().values() for field in spec.fields]
             with table.update_schema() as update:
-                add_columns(update, table.schema(), self._wanted.own, fields, taken)
+                add_columns(update, table.schema(), self._wanted.own, fields, _spec_names(table))
             self.refresh()
             if origin is Origin.EXTRA:
                 _log.info(
                     "table %s: values that fit no other column now go into %s",
                     self._wanted.name, ", ".join(sorted({*table.schema().column_names} - before)),
                 )  # fmt: skip
+        self._rename_split_columns()
+
+    def _renamings(self) -> list[Renaming]:
+        table = self._table
+        return renamings(table.schema(), self._wanted.own, self.layout.fields, _spec_names(table))
+
+    def _rename_split_columns(self) -> None:
+        table = self._table
+        if not (found := self._renamings()):
+            return
+        with table.update_schema() as update:
+            for one in found:
+                update.update_column(one.path, doc=one.comment)
+                update.rename_column(one.path, one.name)
+        self.refresh()
+        for one in found:
+            _log.warning(
+                "table %s: the column %s is now called %s, because some valid values of its field "
+                "are in other columns. Change your queries to read all of them",
+                self._wanted.name, ".".join(one.path), one.name,
+            )  # fmt: skip
 
     def write(self, batch: Batch) -> None:
         self._files = self._files or Files(
@@ -308,6 +335,8 @@ class BlockingTable:
     def append(self, progress: Progress) -> None:
         if self._notes and self._now_ms() - self._noted_ms > orphans.COMMIT_WITHIN_MS:
             raise StartOver("the files of its next commit are so old that they may be swept")
+        if self._done and self._renamings():
+            raise StartOver("another sink has added a column, and not renamed the one beside it")
         # From here on, a snapshot may refer to the files, whatever the catalog answers [C324].
         self._unoffered, self._is_offered = [], True
         try:
@@ -367,6 +396,10 @@ class BlockingTable:
         namespace = Catalog.namespace_from(name)
         if self._has_new_namespace and not self._catalog.list_tables(namespace):
             self._catalog.drop_namespace(namespace)
+
+
+def _spec_names(table: Table) -> list[str]:
+    return [field.name for spec in table.specs().values() for field in spec.fields]
 
 
 def _history(table: Table) -> Iterator[tuple[int, str | None]]:

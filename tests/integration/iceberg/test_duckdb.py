@@ -45,7 +45,7 @@ async def test_duckdb_reads_the_flights(shop):
     places = [(await asyncio.to_thread(pip_installed, one))["PYTHONPATH"] for one in PACKAGES]
     query = f"""
         select count(*), count(distinct "offset"), count(arr_delay),
-            sum(coalesce(distance, distance_double)), count(*) filter (origin = 'JFK')
+            sum(coalesce(distance_long, distance_double)), count(*) filter (origin = 'JFK')
         from iceberg_scan('{shop.table.metadata_location.removeprefix("file://")}')
     """
     env = clean_env() | {"PYTHONPATH": os.pathsep.join(places)}

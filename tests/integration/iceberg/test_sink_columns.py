@@ -264,10 +264,11 @@ async def test_only_types_that_the_user_chose_convert_other_values(shop):
         assert (await shop.copy(schema_registry=registry.url)).misfits == 4
         await shop.send(others[3])
         await shop.copy(schema_registry=registry.url, schema={"at": "timestamp[us, tz=UTC]"})
-    assert shop.rows(*value)[1:7] == [dict.fromkeys(value)] * 6
+    columns = "data", "total", "day", "at_timestamptz", "price_double"
+    assert shop.rows(*columns)[1:7] == [dict.fromkeys(columns)] * 6
     assert shop.rows()[5]["at_timestamp"] == datetime(1970, 1, 1)  # noqa: DTZ001  a local time
     assert shop.rows()[6]["price_decimal_3"] == Decimal("12345678901234.567")
-    assert shop.rows("at", "error")[7] == {"at": noon, "error": None}
+    assert shop.rows("at_timestamptz", "error")[7] == {"at_timestamptz": noon, "error": None}
 
 
 async def test_json_keeps_converting_to_chosen_types_but_not_to_inferred_ones(shop):

@@ -12,6 +12,7 @@ from decimal import Decimal
 from fractions import Fraction
 from random import Random
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from pyiceberg import types
@@ -61,6 +62,8 @@ def rebuilt_object(cell, kind):
     sources = [(column, *source_of(column)) for column in kind.fields]
     own = {name: column.field_type for column, name, _, is_extra in sources if not is_extra}
     assert len({column.name.casefold() for column in kind.fields}) == len(sources)
+    split = {name for _, name, is_json, is_extra in sources if is_extra and not is_json}
+    assert not [name for column, name, *_ in sources if name in split and column.name == name]
     found = Struct()
     for column, name, is_json, is_extra in sources:
         if (value := rebuilt(cell.get(column.name), column.field_type, is_json)) is None:
@@ -161,12 +164,28 @@ def is_unicode(value):
     return not any(re.search("[\ud800-\udfff]", one) for _, one in parts(value) if type(one) is str)
 
 
+def as_named_now(cell, kind, schema):
+    """Find columns by their ids, as engines do, because a file keeps their earlier names."""
+    if cell is None or not pa.types.is_nested(kind):
+        return cell
+    if pa.types.is_map(kind):
+        return [(key, as_named_now(item, kind.item_type, schema)) for key, item in cell]
+    if pa.types.is_list(kind):
+        return [as_named_now(item, kind.value_type, schema) for item in cell]
+    names = (schema.find_field(int(one.metadata[b"PARQUET:field_id"])).name for one in kind)
+    return {
+        name: as_named_now(cell[one.name], one.type, schema)
+        for name, one in zip(names, kind, strict=True)
+    }
+
+
 def stored_rows(table):
     """Read the files directly, because pyiceberg's scan turns a null list of structs into ``[]``."""
-    found = []
+    found, schema = [], table.schema()
     for task in table.scan().plan_files():
         with pq.ParquetFile(task.file.file_path.removeprefix("file://")) as file:
-            found += file.read().to_pylist()
+            rows = file.read()
+        found += [as_named_now(row, pa.struct(rows.schema), schema) for row in rows.to_pylist()]
     return sorted(found, key=lambda row: row["offset"])
 
 

@@ -6,6 +6,8 @@ from decimal import Decimal
 
 import duckdb
 import pytest
+from pyiceberg.table.update.schema import UpdateSchema
+from pyiceberg.types import DoubleType
 from tests.docs import pages
 from tests.unit.kafka.service_kit import batch
 from tests.unit.schemas.kit import UNKNOWN, logical, record, serving
@@ -24,13 +26,71 @@ async def test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual(s
     await shop.copy()
     await shop.send({"total": 0.5}, {"total": 3}, {"total": 2**63})
     assert (await shop.copy()).misfits == 0
-    assert cells(shop, "total", "total_double", "total_decimal_0") == [
+    assert "total" not in shop.table.schema().column_names
+    assert cells(shop, "total_long", "total_double", "total_decimal_0") == [
         (20, None, None), (None, 0.5, None), (3, None, None), (None, None, 2**63),
     ]  # fmt: skip
     query, _ = pages.blocks("docs/reference/sinks.md", "sql", section="When a type changes")
     with duckdb.connect() as database:
         database.register("orders", shop.table.scan().to_arrow())
         assert database.sql(query.replace("lake.shop.", "")).fetchall() == [(23.5,)]
+
+
+async def test_a_column_that_an_earlier_sink_has_split_is_renamed_at_the_start(shop, caplog):
+    await shop.send({"total": 20})
+    await shop.copy()
+    with shop.table.update_schema() as update:
+        update.update_column("total", doc="In euros")
+        update.add_column(
+            "total_double", DoubleType(), 'Other values (double) of the field "total"'
+        )
+    await shop.copy()
+    assert "total is now called total_long" in caplog.text
+    comment = shop.table.schema().find_field("total_long").doc
+    assert comment == 'The field "total" (only this type). In euros'
+
+    # The user's own name stays, and no other field takes the one that old queries use.
+    shop.table.update_schema().rename_column("total_long", "whole").commit()
+    await shop.send({"total": 3, "Total": 4})
+    await shop.copy()
+    assert cells(shop, "whole", "Total_2") == [(20, None), (3, 4)]
+
+
+async def test_split_columns_can_be_joined_as_the_manual_says(shop):
+    for total in (20, 9.5):
+        await shop.send({"total": total})
+        await shop.copy()
+    with shop.table.update_schema() as update:
+        update.add_column("total", DoubleType())
+        update.delete_column("total_long").delete_column("total_double")
+    await shop.send({"total": 3}, {"total": 0.5})
+    await shop.copy()
+    assert cells(shop, "total")[2:] == [(3,), (0.5,)]
+
+
+async def test_a_sink_that_dies_before_it_renames_has_committed_no_split_value(shop, monkeypatch):
+    await shop.send({"total": 20})
+    await shop.copy()
+    await shop.send({"total": 9.5})
+    with monkeypatch.context() as patch:
+        patch.setattr(UpdateSchema, "rename_column", lambda *_: 1 / 0)
+        with pytest.raises((ZeroDivisionError, wp.WoodpeckerError)):
+            await shop.copy()
+    assert cells(shop, "total") == [(20,)]
+    await shop.copy()
+    assert cells(shop, "total_long", "total_double") == [(20, None), (None, 9.5)]
+
+
+async def test_a_running_sink_renames_what_another_one_has_split(shop):
+    await shop.send({"total": 20})
+    async with shop.copying() as task:
+        await shop.caught_up(task)
+        comment = 'Other values (double) of the field "total"'
+        shop.table.update_schema().add_column("total_double", DoubleType(), comment).commit()
+        for total in (1, 9.5):
+            await shop.send({"total": total})
+            await shop.caught_up(task)
+    assert cells(shop, "total_long", "total_double") == [(20, None), (1, None), (None, 9.5)]
 
 
 async def test_regular_json_stays_on_the_fast_path_beside_extra_columns(shop, monkeypatch):
@@ -42,9 +102,9 @@ async def test_regular_json_stays_on_the_fast_path_beside_extra_columns(shop, mo
     await shop.send({"total": 2.5, "items": [{"price": 2}, None, {"price": 2.5}]}, {"total": 2.0})
     await shop.copy()
     *_, first, second = shop.rows()
-    assert (first["total"], first["total_double"]) == (None, 2.5)
-    assert (second["total"], second["total_double"]) == (2, None)
-    prices = [one and (one["price"], one["price_double"]) for one in first["items"]]
+    assert (first["total_long"], first["total_double"]) == (None, 2.5)
+    assert (second["total_long"], second["total_double"]) == (2, None)
+    prices = [one and (one["price_long"], one["price_double"]) for one in first["items"]]
     assert prices == [(2, None), None, (None, 2.5)]
 
 
@@ -90,7 +150,7 @@ async def test_new_versions_of_an_avro_schema_widen_types(shop):
             await shop.send(registry.avro(schema, value))
             assert (await shop.copy(schema_registry=registry.url)).misfits == 0
     extras = "weight_double", "rate_decimal_4", "note_binary", "code_string"
-    assert cells(shop, *first, *extras) == [
+    assert cells(shop, "weight_long", "rate_decimal_2", "note_string", "code_long", *extras) == [
         (*first.values(), *[None] * 4),
         (*[None] * 4, *second.values()),
     ]

@@ -17,6 +17,7 @@ _FIELD, _JSON_OF_FIELD = "The field ", "JSON text of the field "
 _MARK = "\ufdd0extra\ufdd1"
 AS_JSON = "json"
 OTHER_FIELDS = f"other{_MARK}fields"
+_PARTIAL = " (only this type)"
 _OTHER_FIELDS_COMMENT = "JSON text of the fields that have no column"
 _EXTRA_COMMENT = re.compile(r'Other values \((\w+)\) of the field ("(?:[^"\\]|\\.)*")')
 _COMMENT = re.compile(rf'({_FIELD}|{_JSON_OF_FIELD})("(?:[^"\\]|\\.)*")')
@@ -71,6 +72,29 @@ def comment_for(field: str, column: str, *, is_json: bool) -> str | None:
     if field == column and not is_json:
         return None
     return (_JSON_OF_FIELD if is_json else _FIELD) + json.dumps(field, ensure_ascii=False)
+
+
+def split_fields(names: Iterable[str]) -> set[str]:
+    """Return the fields that have valid values in an extra column, given all names in one object."""
+    return {extra[0] for extra in map(parse_extra, names) if extra and extra[1] != AS_JSON}
+
+
+def is_partial(comment: str | None) -> bool:
+    """Return whether a column's comment says that the field has further columns."""
+    found = _COMMENT.match(comment or "")
+    return found is not None and found.string.startswith(_PARTIAL, found.end())
+
+
+def partial_comment(field: str, comment: str | None) -> str:
+    """Return the comment of a column that holds only some values. The user's own text stays."""
+    if found := _COMMENT.match(comment or ""):
+        own, rest = found[0], found.string[found.end() :].removeprefix(_PARTIAL)
+    else:
+        own, rest = (
+            _FIELD + json.dumps(field, ensure_ascii=False),
+            f". {comment}" if comment else "",
+        )
+    return (own + _PARTIAL + rest)[: max(COMMENT_CHARS, len(comment or ""))]
 
 
 def can_name(field: str) -> bool:
