@@ -1,7 +1,8 @@
 """Infers a schema that holds every value of some decoded payloads.
 
 Arrow's own inference gives up at the first conflict, rounds large integers, and takes some strings
-for times. This one falls back to text for a field whose values have no common type.
+for times. This one falls back to text for a field whose values have no common type, unless some are
+numbers: queries would compare those as strings without any error.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ DECIMAL_DIGITS = 38
 # An object with this many fields probably has data, such as ids, as its keys.
 _MAP_FIELDS = 500
 
+_NUMBERS = (int, float, Decimal)
 _SAME_AS: dict[type, type] = {msgspec.Raw: float, tuple: list}
 _SCALARS: dict[type, pa.DataType] = {
     bool: pa.bool_(),
@@ -41,10 +43,15 @@ _SCALARS: dict[type, pa.DataType] = {
 
 @dataclass(frozen=True, slots=True)
 class Fields:
-    """The schema of payloads. With ``has_others``, one more column takes the fields it lacks."""
+    """The schema of payloads.
+
+    With ``has_others``, one more column takes the fields it lacks. With ``has_conflicts``, some of
+    the payloads that it was inferred from do not fit, so more of them would not help.
+    """
 
     schema: pa.Schema
     has_others: bool = False
+    has_conflicts: bool = False
 
 
 class _Shape:
@@ -57,7 +64,7 @@ class _Shape:
         self.item: _Shape | None = None
         self.lowest = self.highest = 0
         self.scale = self.whole_digits = 0
-        self.has_zone = False
+        self.has_zone = self.has_odd_number = False
         self.is_text = depth > MAX_DEPTH
 
     def make_text(self) -> None:
@@ -71,6 +78,14 @@ class _Shape:
     def size(self) -> int:
         return sum(len(shape.fields) for shape in self.walk())
 
+    def has_numbers(self) -> bool:
+        return any(kind in self.counts for kind in _NUMBERS)
+
+    def has_conflict(self) -> bool:
+        """Return whether there are numbers, and no numeric type holds all values."""
+        is_mixed = self.is_text or len(self.votes()) > 1
+        return self.has_numbers() and (is_mixed or _type_of(self, is_open=True) == pa.json_())
+
     def votes(self) -> Counter[type]:
         """Count the values by type. Integers count as fractions if there are any."""
         number = next((kind for kind in (float, Decimal) if kind in self.counts), int)
@@ -83,7 +98,8 @@ class _Shape:
 class Inference:
     """Collects the types of each field.
 
-    With ``by_majority``, a field of several types gets the most common one instead of text.
+    With ``by_majority``, a field of several types gets the most common one instead of text. A
+    field with numbers always does.
     """
 
     def __init__(self, *, by_majority: bool) -> None:
@@ -119,7 +135,8 @@ class Inference:
     def fields(self) -> Fields:
         """Return the fields in the order in which they first appeared."""
         fields = [(name, _type_of(shape)) for name, shape in self._root.fields.items()]
-        return Fields(pa.schema(fields), self._has_others)
+        has_conflicts = any(shape.has_conflict() for shape in self._root.walk())
+        return Fields(pa.schema(fields), self._has_others, has_conflicts)
 
     def open_fields(self) -> pa.Schema:
         """Return the fields for a table that gains columns later, and so need not guess.
@@ -149,7 +166,7 @@ class Inference:
                 self._add(shape.item, list(chain.from_iterable(alike)))
             else:
                 _measure(shape, kind, alike)
-        if not self._by_majority and len(shape.counts) > 1 and len(shape.votes()) > 1:
+        if not self._by_majority and len(shape.counts) > 1 and not shape.has_numbers():
             shape.make_text()
 
     def _add_objects(self, shape: _Shape, objects: list[dict[str, Any]]) -> None:
@@ -200,7 +217,7 @@ def _measure(shape: _Shape, kind: type, values: list[Any]) -> None:
         shape.highest = max(shape.highest, *values)
     elif kind is msgspec.Raw:
         if not are_short(msgspec.json.encode(values)) and any(map(is_rounded, values)):
-            shape.make_text()
+            shape.has_odd_number = True
     elif kind is datetime:
         shape.has_zone = shape.has_zone or any(value.tzinfo for value in values)
     elif kind is Decimal:
@@ -208,7 +225,7 @@ def _measure(shape: _Shape, kind: type, values: list[Any]) -> None:
             shape.scale = max(shape.scale, *(-value.as_tuple().exponent for value in values))
             shape.whole_digits = max(shape.whole_digits, max(map(Decimal.adjusted, values)) + 1)
         else:
-            shape.make_text()
+            shape.has_odd_number = True
 
 
 def _known_object(shape: _Shape) -> type[msgspec.Struct]:
@@ -228,7 +245,7 @@ def _known_values(shape: _Shape) -> Any:  # noqa: ANN401  a type annotation
     kind: Any = next(iter(shape.votes()))
     if kind is dict:
         kind = _known_object(shape)
-    elif shape.item is not None:
+    elif kind is list and shape.item is not None:
         kind = GenericAlias(list, (_known_values(shape.item),))
     elif kind in (int, float):
         limit = (1 << 63) - 1 if shape.highest > MAX_EXACT_INTEGER else MAX_EXACT_INTEGER
@@ -239,7 +256,7 @@ def _known_values(shape: _Shape) -> Any:  # noqa: ANN401  a type annotation
 
 def _type_of(shape: _Shape | None, *, is_open: bool = False) -> pa.DataType:
     text = pa.json_() if is_open else pa.string()
-    if shape is not None and shape.is_text:
+    if shape is not None and (shape.is_text or (is_open and shape.has_odd_number)):
         return text
     if shape is None or not shape.counts:
         return pa.null() if is_open else text
@@ -253,15 +270,20 @@ def _type_of(shape: _Shape | None, *, is_open: bool = False) -> pa.DataType:
         return pa.list_(_type_of(shape.item, is_open=is_open))
     if kind is datetime:
         return pa.timestamp("us", "UTC") if shape.has_zone else pa.timestamp("us")
-    if kind in (int, float, Decimal):
-        return _number_type(shape, kind, text)
+    if kind in _NUMBERS:
+        nearest = (
+            pa.float64()
+            if kind is float
+            else pa.decimal128(DECIMAL_DIGITS, min(shape.scale, DECIMAL_DIGITS))
+        )
+        return _number_type(shape, kind, text if is_open else nearest)
     return _SCALARS.get(kind, text)
 
 
-def _number_type(shape: _Shape, kind: type, text: pa.DataType) -> pa.DataType:
+def _number_type(shape: _Shape, kind: type, otherwise: pa.DataType) -> pa.DataType:
     largest = max(shape.highest, -shape.lowest)
     if kind is float:
-        return pa.float64() if largest <= MAX_EXACT_INTEGER else text
+        return pa.float64() if largest <= MAX_EXACT_INTEGER else otherwise
     if kind is int and shape.lowest >= -(1 << 63) and shape.highest < 1 << 63:
         return pa.int64()
     if kind is int and shape.lowest >= 0 and shape.highest < 1 << 64:
@@ -269,4 +291,4 @@ def _number_type(shape: _Shape, kind: type, text: pa.DataType) -> pa.DataType:
     room = DECIMAL_DIGITS - shape.scale
     if shape.whole_digits <= room and largest < 10**room:
         return pa.decimal128(DECIMAL_DIGITS, shape.scale)
-    return text
+    return otherwise

@@ -110,6 +110,7 @@ class Converter:
         self._source = source
         self._form = form
         self._decoder = decoder
+        self._has_conflicts = fields is not None and fields.has_conflicts
         self._builder: PayloadBuilder | AvroColumns | None = None
         self._parser: JsonParser | None = None
         own: list[pa.Field[Any]]
@@ -146,7 +147,8 @@ class Converter:
             columns.append(error_column(len(rows), misfits))
         elif misfits:
             row, misfit = min(misfits, key=lambda pair: pair[0])
-            is_avoidable = self._form.may_infer_from_all and misfit.cause is not Cause.MALFORMED
+            is_hopeless = self._has_conflicts or misfit.cause is Cause.MALFORMED
+            is_avoidable = self._form.may_infer_from_all and not is_hopeless
             raise InvalidRequest(
                 f"the payload at {self._source.describe(rows, row)} does not fit: "
                 f"{misfit.reason[:REASON_CHARS].rstrip('. ')}. {self._advice(misfit)}"
@@ -177,11 +179,11 @@ class Converter:
             return f"Use {lossy}"
         if misfit.cause is Cause.UNKNOWN_FIELD:
             lossy = "unknown_fields='ignore' to leave out such fields"
-        if form.schema is not None or form.infer_rows == "all":
+        if form.schema is not None or form.infer_rows == "all" or self._has_conflicts:
             return f"Give a schema that can hold it, or use {lossy}"
         return (
             f"The schema was inferred from up to {form.infer_rows or INFER_ROWS} payloads at the "
-            f"start. Use infer_rows='all' to keep every value, or {lossy}"
+            f"start. Use infer_rows='all', a schema that can hold it, or {lossy}"
         )
 
 

@@ -88,8 +88,7 @@ class ScalarBuilder:
             return values
         if others == {Raw} and float in plain and are_short(_encode(values)):
             convert = float
-        elif others == {int} and self._kind in _STRINGS and not self._is_exact:
-            self._warn_about_text()
+        elif others == {int} and self._kind in _STRINGS and self._is_given:
             convert = repr
         if kinds == others:
             return list(map(convert, values))
@@ -121,6 +120,9 @@ class ScalarBuilder:
         if isinstance(value, str):
             return value.encode()
         if self._is_exact and not isinstance(value, _WITHOUT_COLUMN_TYPE):
+            raise ValueError
+        if type(value) in _NUMBERS and not self._is_given:
+            # Queries would compare it as a string, and give wrong results without any error.
             raise ValueError
         text = json_text(value)
         self._warn_about_text()

@@ -179,7 +179,7 @@ def _messy_order(number: int) -> dict[str, object]:
     """Return an order in which two fields vary in type, and one appears only after the sample."""
     order = _order(number)
     if number % 10 == 0:
-        order["items"] = "n/a"
+        order["is_gift"] = "n/a"
     if number % 7 == 0:
         order["customer"] = {"id": number}
     if number >= JSON_ROWS // 2:

@@ -1,6 +1,8 @@
-"""Every value of randomly drifting JSON can be recovered from its table."""
+"""Every value of randomly drifting JSON can be recovered from its table, or it is refused."""
 
 import json
+from collections import defaultdict
+from contextlib import suppress
 from decimal import Decimal
 from random import Random
 
@@ -53,9 +55,40 @@ def value_of(random, shape):
     return shape(random)
 
 
+def is_number(value):
+    return type(value) in (int, float, Decimal)
+
+
+def mapped(value, change, path=()):
+    """Apply ``change`` to a value and to everything inside it, each with its path."""
+    if isinstance(value, dict):
+        value = {name: mapped(item, change, (*path, name)) for name, item in value.items()}
+    elif isinstance(value, list):
+        value = [mapped(item, change, (*path, 0)) for item in value]
+    return change(path, value)
+
+
+def without_conflicts(sent):
+    """Quote the numbers of each field that no numeric type may hold."""
+    found = defaultdict(list)
+    for payload in sent:
+        mapped(payload, lambda path, value: value is None or found[path].append(value))
+
+    def has_type(path):
+        kinds = set(map(type, found[path]))
+        limit = 2**53 if float in kinds else 10**38 - 1
+        is_small = all(abs(one) <= limit for one in found[path] if type(one) is int)
+        return kinds <= {int, float} and is_small and len(path) <= inference.MAX_DEPTH
+
+    def quoted(path, value):
+        return str(value) if is_number(value) and not has_type(path) else value
+
+    return [mapped(payload, quoted) for payload in sent]
+
+
 def assert_recovered(sent, cell):
     if isinstance(cell, str) and not isinstance(sent, str):
-        assert sent is not None and cell == encode(sent).decode()
+        assert sent is not None and not is_number(sent) and cell == encode(sent).decode()
     elif isinstance(sent, dict):
         assert sent.keys() <= cell.keys()
         for name in cell:
@@ -87,6 +120,14 @@ async def test_every_value_is_recovered(seed, monkeypatch):
         if row >= steady and random.random() < rate:
             drift(random, shape)
         sent.append(value_of(random, shape))
+    settled = without_conflicts(sent)
+    await check(settled)
+    if settled != sent:
+        with suppress(wp.InvalidRequest):
+            await check(sent)
+
+
+async def check(sent):
     async with wp.connect("memory://", background=False) as client:
         log = await client.create_log("events")
         async with log.open_writer() as writer:

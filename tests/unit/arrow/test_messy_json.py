@@ -61,13 +61,39 @@ def field(*values):
 def test_a_field_of_several_types_is_kept_as_text(read, caplog):
     payloads = field('"a"', 1769861400, "1.10", "true", "null", '{"b": [1e3, null]}')
     texts = ["a", "1769861400", "1.10", "true", None, '{"b":[1e3,null]}']
-    assert read(*payloads) == read(*payloads, schema={"v": "string"}) == {"v": texts}
+    assert read(*payloads, schema={"v": "string"}) == {"v": texts}
+    assert read(payloads[0], *payloads[3:]) == {"v": [texts[0], *texts[3:]]}
     assert read(*payloads, schema={"v": pa.json_()}) == {"v": ['"a"', *texts[1:]]}
     assert caplog.text.count("'v' is kept as text") == 1
 
 
+@pytest.mark.parametrize(
+    ("values", "odd"),
+    [
+        ((9, 10, '"n/a"', 11), '"n/a"'),
+        (('"n/a"', 9.5, 10), '"n/a"'),
+        (("[9]", "[10]", '["n/a"]'), '"n/a"'),
+        (('"n/a"', '"n/a"', '"n/a"', 9), "9"),
+        (('"n/a"', "true", 9), "9"),
+    ],
+)
+@pytest.mark.parametrize("options", [{}, {"infer_rows": "all"}])
+def test_numbers_never_become_text_by_themselves(stream_of, values, odd, options):
+    with pytest.raises(wp.InvalidRequest, match=f"'v' is {odd}, .*Give a schema.*errors='null'"):
+        stream_of(*field(*values), **options).read_all()
+
+
+def test_nor_do_they_after_the_sample(stream_of, read, small_sample):
+    with pytest.raises(pa.ArrowException, match=r"'v' is 9.*infer_rows='all'"):
+        read(*field("null", "null", 9, 10))
+    assert stream_of(*field("null", "null", 9, 10)).read_all()["v"].to_pylist()[2:] == [9, 10]
+    with pytest.raises(wp.InvalidRequest, match="n/a"):
+        stream_of(*field(9, 10, '"n/a"')).read_all()
+    assert read(*field(9, 10, '"n/a"'), errors="null")["v"] == [9, 10, None]
+
+
 def test_a_warning_is_repeated_for_only_a_few_fields(read, caplog):
-    read(*(json.dumps(dict.fromkeys(range(50), value)) for value in (1, "a")))
+    read(*(json.dumps(dict.fromkeys(range(50), value)) for value in (True, "a")))
     assert caplog.text.count("is kept as text") == 10
     assert caplog.text.count("Further such fields") == 1
 
@@ -176,7 +202,12 @@ def test_a_given_type_that_loses_digits_causes_a_warning(read, caplog):
     ],
 )
 def test_a_late_number_is_never_rounded(stream_of, small_sample, usual, late, expected):
-    found = stream_of(*field(usual, usual, late)).read_all()["v"][2].as_py()
+    options = {}
+    if isinstance(expected, str):
+        with pytest.raises(wp.InvalidRequest, match=r"cannot hold that.*Give a schema"):
+            stream_of(*field(usual, usual, late)).read_all()
+        options = {"schema": {"v": "string"}}
+    found = stream_of(*field(usual, usual, late), **options).read_all()["v"][2].as_py()
     assert (found, type(found)) == (expected, type(expected))
 
 
@@ -194,7 +225,7 @@ def test_a_consumer_is_told_the_mildest_remedy_for_a_late_change(stream_of, read
 
 
 def test_an_irregular_sample_is_extended_to_the_whole_range(read, small_sample):
-    assert read(*field(1, '"a"'), '{"new": 3}')["new"] == [None, None, 3]
+    assert read(*field("true", '"a"'), '{"new": 3}')["new"] == [None, None, 3]
 
 
 def test_objects_beyond_the_limit_of_fields_become_text(read):
@@ -228,7 +259,7 @@ def test_a_decode_function_gives_typed_columns(read):
     }
     found = read("a", "b", payload="binary", decode={b"a": values}.get)
     assert found == {name: [value, None] for name, value in values.items()}
-    assert read(*field("[NaN]", 1), decode=json.loads) == {"v": ["[NaN]", "1"]}
+    assert read(*field("[NaN]", "true"), decode=json.loads) == {"v": ["[NaN]", "true"]}
 
 
 def test_a_decode_function_may_wait_and_fail(stream_of, read):
@@ -294,11 +325,11 @@ async def test_an_export_starts_again_only_in_a_file_of_its_own(
     async with wp.connect("memory://") as client:
         log = await client.create_log("events")
         async with log.open_writer() as writer:
-            for payload in field(1, 2, '"late"'):
+            for payload in field(1, 2, 2.5):
                 await writer.append(payload.encode())
         with path.open("wb") as out:
             await write_table(log.to_arrow(payload="json"), Output.PARQUET, None, out)
-        assert pq.read_table(path)["v"].to_pylist() == ["1", "2", "late"]
+        assert pq.read_table(path)["v"].to_pylist() == [1, 2, 2.5]
         before = path.read_bytes()
         with path.open("ab") as out, pytest.raises(wp.InvalidRequest, match="infer_rows='all'"):
             await write_table(log.to_arrow(payload="json"), Output.PARQUET, None, out)

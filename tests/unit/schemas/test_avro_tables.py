@@ -102,7 +102,12 @@ async def test_a_decimal_beyond_its_precision_is_never_rounded(registry, amount,
 
     value = {"a": amount, "b": amount, "c": amount, "rest": None}
     message = registry.head(schema(4)) + registry.avro(schema(45), value)[5:]
-    (row,) = (await table_of(registry, message, infer_rows="all")).to_pylist()
+    options = {"infer_rows": "all"}
+    if len(amount.as_tuple().digits) > 38:
+        with pytest.raises(wp.InvalidRequest, match="Give a schema"):
+            await table_of(registry, message, **options)
+        options = {"schema": dict.fromkeys(value, "string")}
+    (row,) = (await table_of(registry, message, **options)).to_pylist()
     assert [Decimal(row[name]) for name in "abc"] == [amount] * 3
     with pytest.raises(wp.InvalidRequest, match=r"breaks its own schema.*infer_rows"):
         await table_of(registry, message)
