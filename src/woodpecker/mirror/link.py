@@ -117,7 +117,8 @@ class Link:
         if (SERVERS, servers) not in here.attributes:
             request = replace(request, attributes=(*request.attributes, (SERVERS, servers)))
         if count > here.partitions:
-            request = replace(request, partitions=count)
+            # The source has grown already, so a refusal would only stop the copy.
+            request = replace(request, partitions=count, force=True)
         is_needed = changed or request.attributes or request.partitions
         return await self.mirrors.change(request) if is_needed else here
 

@@ -25,6 +25,7 @@ from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
+    GrowthCut,
     Position,
     Properties,
     Start,
@@ -105,6 +106,7 @@ class Batch(Struct, frozen=True, kw_only=True):
     ``txn_number``: of the session's transaction it belongs to; -1: none. ``begin`` with its first batch,
     ``commit`` or ``abort`` with its last; these may have no messages. ``join``: at COMMIT all payloads are
     joined to one message. ``expect_last``: P1. ``ephemeral``: sequence -1; never written.
+    ``divided_by``: unless it is 0, the number of partitions by which its keys were divided [C961].
     """
 
     session: int
@@ -119,6 +121,7 @@ class Batch(Struct, frozen=True, kw_only=True):
     ephemeral: bool = False
     keep_alive_ms: int = 0  # with begin; 0: the default
     grant_tick: int = -1  # with every batch of an anonymous producer
+    divided_by: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -254,6 +257,7 @@ class Started:
     ``may_have_gap``: the start was a tick, and messages from that tick on may have been removed.
     ``marks_ends``: the consumer ``joins``, and this node sets ``Data.more``, unlike older versions.
     ``created_tick``: that of the partition. It is 0 from older versions.
+    ``cuts``: where added partitions have cut it. They replace those that were told before.
     """
 
     consumer: int
@@ -262,6 +266,15 @@ class Started:
     may_have_gap: bool = False
     marks_ends: bool = False
     created_tick: int = 0
+    cuts: Sequence[GrowthCut] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grown:
+    """Node: the partition's cuts have changed. This precedes all ``Data`` and ``Progress`` beyond them."""
+
+    consumer: int
+    cuts: Sequence[GrowthCut]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -473,6 +486,7 @@ ConsumeUp = ConsumeHello | Subscribe | Credit | Unsubscribe | AskProgress | Clos
 ConsumeDown = (
     ConsumeReady
     | Started
+    | Grown
     | Data
     | Progress
     | ConsumerEnded

@@ -12,6 +12,7 @@ from tests.compatibility.golden import (
     archive_samples,
     broadcast_samples,
     group_samples,
+    growth_samples,
     journal_sample,
     mirror_samples,
     moved_group_samples,
@@ -492,6 +493,16 @@ BINARY = [
         value=start_samples.COLUMNS,
     ),
     Golden(
+        file="stream-growth-columns.v1",
+        make=lambda: stream_samples.encode_columns(growth_samples.COLUMNS),
+        value=growth_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-growth-checkpoint.v7",
+        make=lambda: encode_checkpoint(growth_samples.folded()),
+        value=growth_samples.folded(),
+    ),
+    Golden(
         file="stream-queue-columns.v1",
         make=lambda: stream_samples.encode_columns(queue_samples.COLUMNS),
         value=queue_samples.COLUMNS,
@@ -673,6 +684,11 @@ JSON = [
         file="stream-broadcast-expiry.v1.json",
         make=lambda: stream_records.encode(broadcast_samples.EXPIRY, nonce="5" * 32),
         value=broadcast_samples.EXPIRY,
+    ),
+    Golden(
+        file="stream-vchannel-growing.v2.json",
+        make=lambda: stream_records.encode(growth_samples.GROWING, nonce="5" * 32),
+        value=growth_samples.GROWING,
     ),
     Golden(
         file="stream-layout.v1.json",

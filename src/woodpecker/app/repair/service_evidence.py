@@ -66,4 +66,5 @@ def _is_under_way(survey: Survey, wanted: VchannelRecord, used: set[str]) -> boo
         return wanted.policy_version <= stored.policy_version + 1
     added = (partition_name(stored.name, n) for n in range(stored.partitions, wanted.partitions))
     is_growing = wanted.partitions > stored.partitions and used.isdisjoint(added)
-    return is_growing and wanted == replace(stored, partitions=wanted.partitions)
+    grown = replace(stored, partitions=wanted.partitions, growing_to=wanted.growing_to)
+    return is_growing and wanted == grown

@@ -339,6 +339,7 @@ class Channel(ChannelAdmin):
         name: str | None = None,
         trim: bool = False,
         skip_barriers: Collection[int] = (),
+        accept_growth: bool = False,
     ) -> Opening[ChannelReplica]:
         """Rebuild your state from the newest snapshot and the channel, and keep it up to date.
 
@@ -362,6 +363,8 @@ class Channel(ChannelAdmin):
                 snapshots, so give each kind of state that you derive from one channel its own name.
             trim: Trim the channel to the oldest kept snapshot, but not past any subscription.
             skip_barriers: The ids of barriers to leave out, after an error has named them.
+            accept_growth: Let the replica of one partition continue when partitions are added,
+                although keys then move to and from it. Otherwise it ends with ``InvalidRequest``.
         Raises:
             InvalidRequest: An argument is invalid, the snapshots are those of an earlier channel
                 with this name, or a leader runs version 0.5.0 or older.
@@ -382,6 +385,7 @@ class Channel(ChannelAdmin):
             name=name,
             trim=trim,
             skip_barriers=skip_barriers,
+            accept_growth=accept_growth,
         )
         return Opening(replica_of(self, StateFunctions(apply, save, load), options).open())
 
@@ -619,8 +623,9 @@ class Channel(ChannelAdmin):
             )
         request = options.request(cursor, begin, kept)
         return SharedSubscription(
-            self._env, self._lanes.work, self._layout.partitions, request, prefetch, self._layout
-        )
+            self._env, self._lanes.work, self._layout.partitions, request, prefetch, self._layout,
+            admin_of=self._admin_of,
+        )  # fmt: skip
 
     async def read_point(self, *, stable: bool = False) -> Position:
         """Return how far you must read to see every message that the server has acknowledged.

@@ -87,6 +87,8 @@ class ChannelAdmin(QueueAdmin):
             Unavailable: No leader answered in time.
         """
         begin, admins = await self._from(start)
+        if admins[1:] and any(one.is_ordered for one in await admins[0].queues(cursor)):
+            await together(lambda one: one.check_key_order(cursor, begin), admins)
         return self._placed((await together(lambda one: one.reset(cursor, begin), admins))[0])
 
     async def trim(

@@ -5,7 +5,7 @@ The rest is a msgpack array of the fields of ``_Fold``, in which each row of a t
 The format is the feature level of the log, up to 5, so that every release that knows the level can read it.
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
 ``consumer_groups``, format 4 with ``share_groups``, and format 5 with ``ceded``. Format 6 is
-written only if ``promoted_copies`` has a row.
+written only if ``promoted_copies`` has a row, and format 7 only if ``growths`` has one.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -39,7 +39,7 @@ from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 6
+FORMAT = 7
 ROWS_A_STEP = 200
 LARGE_ROW_BYTES = 512 << 10  # the slices of a larger archive are decoded in several steps
 _SLICES_A_ROW = SLICES_A_STEP // ROWS_A_STEP
@@ -94,6 +94,7 @@ class _Fold(msgspec.Struct, array_like=True):
     parent: str = ""
     ceded: tuple[Cession, ...] = ()
     promoted_copies: list[msgspec.Raw] = []
+    growths: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -121,6 +122,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "promotions": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "mirrored_groups": msgspec.msgpack.Decoder(tuple[str, int]).decode,
     "promoted_copies": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
+    "growths": msgspec.msgpack.Decoder(tuple[int, tuple[rows.GrowthCut, ...]]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
@@ -130,7 +132,8 @@ _NAMES = {
     3: _FIELDS[:31],
     4: _FIELDS[:33],
     5: _FIELDS[:42],
-    6: _FIELDS,
+    6: _FIELDS[:43],
+    7: _FIELDS,
 }
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -224,6 +227,8 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
+    if fold.growths:
+        return 7
     if fold.promoted_copies:
         return 6
     return 1 if fold.counted_from < 0 else min(max(fold.features, 2), 5)

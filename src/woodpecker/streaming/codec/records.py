@@ -49,6 +49,7 @@ READ_QUOTAS_FORMAT = 3  # of access rules with a quota on reading, for the same 
 LEVEL_7_FORMAT = 4  # of access rules with anything that feature level 7 adds
 PINNED_FORMAT = 2  # of a pchannel with a mode, which older commands would change or drop
 OPTIONS_FORMAT = 2  # of a broadcast with options, which an older coordinator would drop
+GROWING_FORMAT = 2  # of a channel whose growth is unfinished, which older commands would forget
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
 # This is outside ROOT, so that no backup copies it. A restore changes the channels' records.
@@ -84,6 +85,7 @@ _NEWEST_FORMATS: dict[type[object], int] = {
     Rules: LEVEL_7_FORMAT,
     PchannelRecord: PINNED_FORMAT,
     BroadcastRecord: OPTIONS_FORMAT,
+    VchannelRecord: GROWING_FORMAT,
 }
 
 R = TypeVar("R")
@@ -197,6 +199,8 @@ def encode(record: object, *, nonce: str) -> bytes:
         number = PINNED_FORMAT
     if isinstance(record, BroadcastRecord) and record.options is not None:
         number = OPTIONS_FORMAT
+    if isinstance(record, VchannelRecord) and record.growing_to:
+        number = GROWING_FORMAT
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
 
 

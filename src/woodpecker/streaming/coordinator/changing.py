@@ -1,7 +1,7 @@
 """Changes to a channel that exists: more partitions, another age or policy, other attributes.
 
 Repeating an interrupted change finishes it. New partitions become visible with the last write to
-the record of the first partition. A change of the age or policy marks that record first. If nobody
+the record of the first partition, once all have their cuts [C960]. A change of the age or policy marks that record first. If nobody
 repeats it, the coordinator sends the logs what the record says, as it does after a restore [C132].
 """
 
@@ -23,6 +23,7 @@ from woodpecker.streaming.coordinator.aligning import align_ticks
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
+from woodpecker.streaming.coordinator.growing import cut_all
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.mirrors import (
     align_added,
@@ -40,7 +41,7 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
-from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.features import ARCHIVE, GROWTH_CUTS
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -180,10 +181,13 @@ class Changes:
             raise no_channel(name)
         if record.topic:
             raise is_partition(record)
-        found = {one.name: one for one in (record, *await self._partitions.of(record))}
-        names = [partition_name(name, at) for at in range(record.partitions)]
+        return await self._in_order(record, record.partitions)
+
+    async def _in_order(self, topic: VchannelRecord, count: int) -> list[VchannelRecord]:
+        found = {one.name: one for one in (topic, *await self._partitions.of(topic))}
+        names = [partition_name(topic.name, at) for at in range(count)]
         if not found.keys() >= set(names):
-            raise no_channel(name)
+            raise no_channel(topic.name)
         return [found[one] for one in names]
 
     async def _change_source(
@@ -227,7 +231,7 @@ class Changes:
         check_lags(request, record.attributes, attributes)
         check_same_source(record.attributes, attributes)
         check_same_mode(record.attributes, attributes)
-        count = await self._grow(record, request.partitions)
+        count = await self._grow(record, request)
         names = (*dict(request.attributes), *request.without)
         must_check = (
             request.name in self.to_repair
@@ -245,13 +249,14 @@ class Changes:
             must_check and not await self._resend(record)
         ):
             version = await self._change_retention(record, wanted)
-        await self._align_if_growing(record, count)
+        await self._move_keys(record, count)
 
         def decide(before: VchannelRecord | None) -> VchannelRecord:
             before = _still(record, before, version)
             return replace(
                 before,
                 partitions=max(before.partitions, count),
+                growing_to=before.growing_to if before.growing_to > count else 0,
                 attributes=attributes
                 if before.attributes == attributes
                 else _changed(before, request, default_ms)[0],
@@ -330,15 +335,16 @@ class Changes:
         await in_waves(lambda one: self._keep(one, retention), others, CHANGED_AT_ONCE)
         await self._tell_leader(topic, retention)
 
-    async def _grow(self, record: VchannelRecord, wanted: int | None) -> int:
+    async def _grow(self, record: VchannelRecord, request: ChangeChannel) -> int:
         """Create the missing partitions, and return how many there are."""
-        count = record.partitions if wanted is None else wanted
+        count = record.partitions if request.partitions is None else request.partitions
         if count < record.partitions:
             text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
-        if count > record.partitions:
+        least = max(record.partitions, record.growing_to)
+        if (count := max(count, least)) > record.partitions:
             await self._partitions.check(record.name, count)
-            # Replicas know an added partition by its being younger than partition 0.
+            # Without ``first_partitions``, only its being younger tells an added partition.
             align = partial(self._align, [record])
             made = await self._partitions.make(record, record.partitions, count, align)
             await align_added(self._owners, record, made)
@@ -349,12 +355,24 @@ class Changes:
             await together(lambda step: step, steps)
         return count
 
-    async def _align_if_growing(self, record: VchannelRecord, count: int) -> None:
-        """Make the ticks of all partitions agree, just before keys begin to move [C882]."""
-        if count > record.partitions:
-            known = self._catalog.channels
-            names = (partition_name(record.name, at) for at in range(count))
-            await self._align([known[name] for name in names if name in known])
+    async def _move_keys(self, record: VchannelRecord, count: int) -> None:
+        """Make the ticks of all partitions agree [C882], and cut them for their number [C960]."""
+        if count == record.partitions and not record.growing_to:
+            return
+
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            if before is None or before.vcid != record.vcid or before.state is not Life.ACTIVE:
+                raise no_channel(record.name)
+            if max(before.partitions, before.growing_to) > count:
+                raise _overtaken(record.name)
+            return replace(before, growing_to=count)
+
+        parts = await self._in_order(record, count)
+        await self._align(parts)
+        if await find_level(self._records) >= GROWTH_CUTS:
+            self._unsettled.add(record.name)
+            await self._catalog.change(record.name, decide)
+            await cut_all(self._owners, parts)
 
     async def _align(self, parts: list[VchannelRecord], logs: Iterable[str] = ()) -> None:
         await align_ticks(self._owners, [*map(self._owners.holder, parts), *logs])

@@ -280,6 +280,7 @@ class ChannelManager:
             first_epoch=self._placing.epoch_at(seen.record, 0),
             partitions=request.partitions,
             covered=request.partitions,
+            first_partitions=0 if topic else request.partitions,
             own_log=request.own_log,
             topic=topic,
         )
@@ -556,7 +557,8 @@ class ChannelManager:
             if record.state is not Life.ACTIVE:
                 self._unfinished[record.name] = None
             has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
-            if has_wrong_age or record.is_policy_unsettled or needs_cover(record):
+            is_unfinished = record.is_policy_unsettled or record.growing_to or needs_cover(record)
+            if has_wrong_age or is_unfinished:
                 self._changes.to_repair[record.name] = None
             # Older releases changed an age without marking the record.
             topic = channels.get(record.topic, record)

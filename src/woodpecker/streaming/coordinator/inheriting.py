@@ -16,7 +16,7 @@ from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.queues.records import QueueSettings
-from woodpecker.streaming.core.records import VchannelRecord, partition_name
+from woodpecker.streaming.core.records import VchannelRecord, partition_name, partition_number
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm, Where
 
@@ -65,7 +65,7 @@ class Inheriting:
 
         For a channel that has never grown, this makes no request to the store.
         """
-        if await self._created_at(last) <= await self._created_at(topic):
+        if await self._is_original(topic, last):
             return False
         in_first, in_last = await self._list([topic, last])
         return not in_first.keys() <= in_last.keys()
@@ -88,14 +88,20 @@ class Inheriting:
             return {}, []
         found += await self._list(partitions[1:])
         gaps = sorted({inheritance.first_gap(name, found) for name in found[0]})
-        # A channel's original partitions are created before its partition 0.
         original = [
             gap
             for gap in gaps
             if gap < (topic.covered or topic.partitions)
-            and await self._created_at(partitions[gap]) <= await self._created_at(topic)
+            and await self._is_original(topic, partitions[gap])
         ]
         return inheritance.of_whole_channel(topic, found, original), found
+
+    async def _is_original(self, topic: VchannelRecord, partition: VchannelRecord) -> bool:
+        """Return whether a partition was created together with its channel."""
+        if topic.first_partitions:
+            return partition_number(partition) < topic.first_partitions
+        # Earlier versions did not store that. They created such partitions before partition 0.
+        return await self._created_at(partition) <= await self._created_at(topic)
 
     async def _created_at(self, partition: VchannelRecord) -> int:
         """Return the tick of a partition's creation, which a repeat of that request reports."""

@@ -61,6 +61,7 @@ class Restores:
             partitions=request.partitions,
             own_log=request.own_log,
             covered=request.covered,
+            first_partitions=request.first_partitions,
             single_subscriptions=tuple(request.single_subscriptions),
         )
         return await self._store(new, log.term)

@@ -230,6 +230,12 @@ class Revert(Struct, frozen=True, kw_only=True):
     """Makes the channel ``vcid`` a mirror again [C285]."""
 
 
+class Grow(Struct, frozen=True, kw_only=True):
+    """Cuts the channel ``vcid``, whose keys are from now on divided among ``count`` partitions."""
+
+    count: int
+
+
 Body = (
     Data
     | Term
@@ -252,6 +258,7 @@ Body = (
     | MirrorComplete
     | Promote
     | Revert
+    | Grow
     | SetPolicy
     | ChangeArchives
     | TxnRecord

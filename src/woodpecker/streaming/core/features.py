@@ -19,7 +19,7 @@
 9      slices of the archive are joined up to a gigabyte; partial archives
 10     barriers; broadcasts have properties, name their origin, share their appends and may expire;
        journals prove read points
-11     a channel records each growth, and each partition where it was cut
+11     added partitions cut every partition
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -80,6 +80,8 @@ SESSION_SWEEPS = 9
 BARRIERS = 10
 # An older successor would not wait for the lease of a leader that is not fenced [C822].
 JOURNAL_PROOFS = 10
+# An older leader would take keys that were divided by an outdated number [C961].
+GROWTH_CUTS = 11
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

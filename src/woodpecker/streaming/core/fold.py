@@ -63,6 +63,7 @@ from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, RecordPo
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
+from woodpecker.streaming.core.tables.growths import GrowthTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.mirrors import (
     LastCopy,
@@ -88,6 +89,7 @@ from woodpecker.streaming.core.tables.subscriptions import SubscriptionTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 from woodpecker.streaming.core.txn import records as txn_records
+from woodpecker.streaming.core.values import GrowthCut
 
 # Releases up to 0.2.0 exported it under this name.
 Place = RecordPosition
@@ -159,6 +161,7 @@ class Fold:
     promotions: PromotionTable = field(default_factory=PromotionTable)
     mirrored_groups: MirroredGroupTable = field(default_factory=MirroredGroupTable)
     promoted_copies: PromotedCopyTable = field(default_factory=PromotedCopyTable)
+    growths: GrowthTable = field(default_factory=GrowthTable)
 
     @property
     def low(self) -> int:
@@ -271,6 +274,8 @@ class Fold:
                 self._apply_mirror(meta, body, vcid)
             case kinds.Revert():
                 self._revert(vcid)
+            case kinds.Grow() if vcid in self.offsets:
+                self.growths.add(vcid, GrowthCut(body.count, meta.seq, self.offsets[vcid].next))
             case kinds.Delete():
                 self.drop_channel(vcid, meta.tick)
             case kinds.Grant():
@@ -399,6 +404,7 @@ class Fold:
         self.vchannels.delete(vcid, self.features)
         self.kept.pop(vcid, None)
         self.starts.pop(vcid, None)
+        self.growths.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)
         self.promoted_copies.pop(vcid, None)

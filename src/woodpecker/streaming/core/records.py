@@ -148,6 +148,10 @@ class VchannelRecord:
     covered: int = 0
     # The subscriptions that were made for partition 0 alone while there was no other [C150].
     single_subscriptions: tuple[str, ...] = ()
+    # How many partitions it was created with. It is 0 if an earlier version wrote the record.
+    first_partitions: int = 0
+    # Unless it is 0, partitions may lack the cut for this number, which must be finished [C960].
+    growing_to: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,6 +12,7 @@ TABLE_FULL = (
     "table full"  # the ``Refusal.reason`` when a log has too many producers or transactions
 )
 SERVER_BUG = "server bug"  # the ``Refusal.reason`` when a batch fails the check before its write
+GROWN = "grown"  # a reason of INVALID, which sets ``actual`` to the new number of partitions
 FOREIGN = "foreign position"  # a reason of INVALID, which also sets ``earliest``
 
 

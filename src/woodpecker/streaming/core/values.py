@@ -48,6 +48,18 @@ class PartitionId:
         )
 
 
+@dataclass(frozen=True, slots=True)
+class GrowthCut:
+    """The place in a partition from which keys are divided among ``count`` partitions.
+
+    It takes the seq ``seq`` and no offset, so the next message has the offset ``offset``.
+    """
+
+    count: int
+    seq: int
+    offset: int
+
+
 class _WithOrigin:
     # The origin is no field of ``Position``, because released programs unpack and store the fields.
     __slots__ = ("_origin",)

@@ -24,7 +24,7 @@ from woodpecker.streaming.core.batch_meta import (
     Keep,
     Trim,
 )
-from woodpecker.streaming.core.features import ARCHIVE, BARRIERS, MIRRORS
+from woodpecker.streaming.core.features import ARCHIVE, BARRIERS, GROWTH_CUTS, MIRRORS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Verdict
 from woodpecker.streaming.core.values import Position
@@ -36,6 +36,7 @@ from woodpecker.streaming.core.write.orders import (
     judge_broadcast,
     judge_create,
     judge_delete,
+    judge_grow,
     judge_keep,
     judge_policy,
     judge_trim,
@@ -52,6 +53,7 @@ from woodpecker.streaming.node.sequencer import refusal_of
 _BROADCASTS = Writer("broadcasts")  # together they get the share of one client
 _LEVELS = {
     "vc-policy": (ARCHIVE, "a policy"),
+    "vc-grow": (GROWTH_CUTS, "a cut for added partitions"),
     "vc-mirror": (MIRRORS, "a mirror"),
     "broadcasts": (BARRIERS, "a broadcast with options"),
 }
@@ -84,6 +86,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
         tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
         clean_end=Position(archive.slices[clean - 1].end_seq) if clean else None,
         originals=leader.history.originals_of(request.vcid),
+        cuts=[cut for cut in fold.growths.of(request.vcid) if cut.seq < position.seq],
     )
 
 
@@ -250,6 +253,8 @@ def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | 
         case "vc-keep":
             keep = Keep(retention_age_s=request.retention_age_s)
             return judge_keep(fold, request.vcid, keep, request.version)
+        case "vc-grow":
+            return judge_grow(fold, request.vcid, request.partitions)
         case "vc-policy":
             return judge_policy(fold, request.vcid, decode_policy(request.payload))
         case "broadcast":

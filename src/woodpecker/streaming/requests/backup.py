@@ -88,3 +88,4 @@ class FinishRestore(Request[Channel]):
     own_log: bool = False
     covered: int = 0
     single_subscriptions: Sequence[str] = ()
+    first_partitions: int = 0

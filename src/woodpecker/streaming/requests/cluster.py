@@ -97,6 +97,7 @@ class Channel:
     own_log: bool = False
     settings_withheld: bool = False  # the caller may not see them, so they appear as unset
     first_epoch: int = 0
+    first_partitions: int = 0  # how many it was created with, or 0 if that is unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,6 +173,7 @@ class ChangeChannel(Request["Channel"]):
     retention_bytes: int | None = None  # 0 means no limit
     activate: tuple[str, ...] = ()  # as in CreateChannel
     default_retention: bool = False  # as in CreateChannel
+    force: bool = False  # add the partitions even under a queue that is ordered by key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from dataclasses import field
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
-from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
+from woodpecker.streaming.core.values import ANYTHING, GrowthCut, Position, Start, Where
 from woodpecker.streaming.requests.base import Done, Request
 
 
@@ -40,6 +40,7 @@ class ReadPoint:
     clean_end: Position | None = None  # the tombstones below it have no older values left
     # If it was restored: the vcids that it had before, each with the seq at which its backup ended.
     originals: dict[int, int] = field(default_factory=dict)
+    cuts: Sequence[GrowthCut] = ()  # those before ``position``
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +167,7 @@ class AppendControl(Request["ControlWritten"]):
 
     ``kind``: vc-create, vc-delete, vc-trim, vc-keep, vc-policy (a Policy as msgpack in ``payload``), broadcast.
     The kind broadcasts writes ``broadcasts`` in their order, and stops at one that it refuses.
+    The kind vc-grow cuts the channel for the number ``partitions``.
     The kind check-quota writes nothing, and is refused if a quota forbids writing to the channel now.
     The kind align-ticks writes nothing. It moves the tick clock forward to ``tick``, and returns its reading.
     """
@@ -185,6 +187,7 @@ class AppendControl(Request["ControlWritten"]):
     version: int | None = None  # vc-keep is refused if the channel's policy has a later one
     broadcasts: Sequence[BroadcastCopy] = ()
     tick: int = 0
+    partitions: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

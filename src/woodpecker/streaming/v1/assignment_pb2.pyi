@@ -134,7 +134,7 @@ class Attribute(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class Channel(_message.Message):
-    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log", "settings_withheld", "first_epoch")
+    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log", "settings_withheld", "first_epoch", "first_partitions")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
@@ -148,6 +148,7 @@ class Channel(_message.Message):
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_WITHHELD_FIELD_NUMBER: _ClassVar[int]
     FIRST_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     pchannel: str
@@ -161,7 +162,8 @@ class Channel(_message.Message):
     own_log: bool
     settings_withheld: bool
     first_epoch: int
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ..., first_epoch: _Optional[int] = ...) -> None: ...
+    first_partitions: int
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ..., first_epoch: _Optional[int] = ..., first_partitions: _Optional[int] = ...) -> None: ...
 
 class Channels(_message.Message):
     __slots__ = ("channels", "more")
@@ -232,7 +234,7 @@ class CreateChannelRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ..., compact: bool = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
 
 class ChangeChannelRequest(_message.Message):
-    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate", "default_retention")
+    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate", "default_retention", "force")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_S_FIELD_NUMBER: _ClassVar[int]
@@ -242,6 +244,7 @@ class ChangeChannelRequest(_message.Message):
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_RETENTION_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     retention_age_s: int
@@ -251,7 +254,8 @@ class ChangeChannelRequest(_message.Message):
     retention_bytes: int
     activate: _containers.RepeatedScalarFieldContainer[str]
     default_retention: bool
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ..., force: bool = ...) -> None: ...
 
 class CheckModeRequest(_message.Message):
     __slots__ = ("mode",)
@@ -282,7 +286,7 @@ class RestoreBegun(_message.Message):
     def __init__(self, vcid: _Optional[int] = ...) -> None: ...
 
 class FinishRestoreRequest(_message.Message):
-    __slots__ = ("name", "request", "vcid", "pchannel", "partitions", "attributes", "retention_age_s", "own_log", "covered", "single_subscriptions")
+    __slots__ = ("name", "request", "vcid", "pchannel", "partitions", "attributes", "retention_age_s", "own_log", "covered", "single_subscriptions", "first_partitions")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
@@ -293,6 +297,7 @@ class FinishRestoreRequest(_message.Message):
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
     COVERED_FIELD_NUMBER: _ClassVar[int]
     SINGLE_SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     request: str
     vcid: int
@@ -303,7 +308,8 @@ class FinishRestoreRequest(_message.Message):
     own_log: bool
     covered: int
     single_subscriptions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., partitions: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., retention_age_s: _Optional[int] = ..., own_log: bool = ..., covered: _Optional[int] = ..., single_subscriptions: _Optional[_Iterable[str]] = ...) -> None: ...
+    first_partitions: int
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., partitions: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., retention_age_s: _Optional[int] = ..., own_log: bool = ..., covered: _Optional[int] = ..., single_subscriptions: _Optional[_Iterable[str]] = ..., first_partitions: _Optional[int] = ...) -> None: ...
 
 class DeleteChannelRequest(_message.Message):
     __slots__ = ("name", "request", "vcid")

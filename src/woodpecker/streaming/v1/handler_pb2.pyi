@@ -100,7 +100,7 @@ class Attached(_message.Message):
     def __init__(self, session: _Optional[int] = ..., producer: _Optional[str] = ..., epoch: _Optional[int] = ..., next_sequence: _Optional[int] = ..., grant_tick: _Optional[int] = ...) -> None: ...
 
 class Batch(_message.Message):
-    __slots__ = ("session", "sequence", "vcid", "messages", "txn_number", "begin", "commit", "abort", "join", "ephemeral", "keep_alive_ms", "grant_tick")
+    __slots__ = ("session", "sequence", "vcid", "messages", "txn_number", "begin", "commit", "abort", "join", "ephemeral", "keep_alive_ms", "grant_tick", "divided_by")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
@@ -113,6 +113,7 @@ class Batch(_message.Message):
     EPHEMERAL_FIELD_NUMBER: _ClassVar[int]
     KEEP_ALIVE_MS_FIELD_NUMBER: _ClassVar[int]
     GRANT_TICK_FIELD_NUMBER: _ClassVar[int]
+    DIVIDED_BY_FIELD_NUMBER: _ClassVar[int]
     session: int
     sequence: int
     vcid: int
@@ -125,7 +126,8 @@ class Batch(_message.Message):
     ephemeral: bool
     keep_alive_ms: int
     grant_tick: int
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., txn_number: _Optional[int] = ..., begin: bool = ..., commit: bool = ..., abort: bool = ..., join: bool = ..., ephemeral: bool = ..., keep_alive_ms: _Optional[int] = ..., grant_tick: _Optional[int] = ...) -> None: ...
+    divided_by: int
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., vcid: _Optional[int] = ..., messages: _Optional[_Union[_values_pb2.Messages, _Mapping]] = ..., txn_number: _Optional[int] = ..., begin: bool = ..., commit: bool = ..., abort: bool = ..., join: bool = ..., ephemeral: bool = ..., keep_alive_ms: _Optional[int] = ..., grant_tick: _Optional[int] = ..., divided_by: _Optional[int] = ...) -> None: ...
 
 class KeepAlive(_message.Message):
     __slots__ = ("session", "txn_number")
@@ -208,7 +210,7 @@ class ConsumeUp(_message.Message):
     def __init__(self, consume_hello: _Optional[_Union[ConsumeHello, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., ask_progress: _Optional[_Union[AskProgress, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ConsumeDown(_message.Message):
-    __slots__ = ("consume_ready", "started", "data", "progress", "consumer_ended", "consumer_refused", "moved", "close", "closed", "required")
+    __slots__ = ("consume_ready", "started", "data", "progress", "consumer_ended", "consumer_refused", "moved", "close", "closed", "grown", "required")
     CONSUME_READY_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -218,6 +220,7 @@ class ConsumeDown(_message.Message):
     MOVED_FIELD_NUMBER: _ClassVar[int]
     CLOSE_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
+    GROWN_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     consume_ready: ConsumeReady
     started: Started
@@ -228,8 +231,9 @@ class ConsumeDown(_message.Message):
     moved: Moved
     close: _values_pb2.Close
     closed: Closed
+    grown: Grown
     required: bool
-    def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
+    def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., grown: _Optional[_Union[Grown, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ConsumeHello(_message.Message):
     __slots__ = ("pchannel", "term", "incarnation", "client", "splits", "instance")
@@ -294,20 +298,30 @@ class AskProgress(_message.Message):
     def __init__(self) -> None: ...
 
 class Started(_message.Message):
-    __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends", "created_tick")
+    __slots__ = ("consumer", "position", "tail", "may_have_gap", "marks_ends", "created_tick", "cuts")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TAIL_FIELD_NUMBER: _ClassVar[int]
     MAY_HAVE_GAP_FIELD_NUMBER: _ClassVar[int]
     MARKS_ENDS_FIELD_NUMBER: _ClassVar[int]
     CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
+    CUTS_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     position: _values_pb2.Position
     tail: _values_pb2.Position
     may_have_gap: bool
     marks_ends: bool
     created_tick: int
-    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ..., marks_ends: bool = ..., created_tick: _Optional[int] = ...) -> None: ...
+    cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
+    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ..., marks_ends: bool = ..., created_tick: _Optional[int] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ...) -> None: ...
+
+class Grown(_message.Message):
+    __slots__ = ("consumer", "cuts")
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    CUTS_FIELD_NUMBER: _ClassVar[int]
+    consumer: int
+    cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
+    def __init__(self, consumer: _Optional[int] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ...) -> None: ...
 
 class Data(_message.Message):
     __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset", "more", "unpacked")
@@ -420,7 +434,7 @@ class GetReadPointRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "originals")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end", "clean_end", "originals", "cuts")
     class OriginalsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -438,6 +452,7 @@ class ReadPoint(_message.Message):
     TOMBSTONES_END_FIELD_NUMBER: _ClassVar[int]
     CLEAN_END_FIELD_NUMBER: _ClassVar[int]
     ORIGINALS_FIELD_NUMBER: _ClassVar[int]
+    CUTS_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
@@ -448,7 +463,8 @@ class ReadPoint(_message.Message):
     tombstones_end: _values_pb2.Position
     clean_end: _values_pb2.Position
     originals: _containers.ScalarMap[int, int]
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    cuts: _containers.RepeatedCompositeFieldContainer[_values_pb2.GrowthCut]
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., clean_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., originals: _Optional[_Mapping[int, int]] = ..., cuts: _Optional[_Iterable[_Union[_values_pb2.GrowthCut, _Mapping]]] = ...) -> None: ...
 
 class DescribeTransactionRequest(_message.Message):
     __slots__ = ("pchannel", "producer", "epoch", "txn_number", "vcid")

@@ -197,6 +197,16 @@ class Refusal(_message.Message):
     reason: str
     def __init__(self, kind: _Optional[_Union[RefusalClass, str]] = ..., message: _Optional[str] = ..., term: _Optional[int] = ..., address: _Optional[str] = ..., after_ms: _Optional[int] = ..., expected: _Optional[int] = ..., actual: _Optional[int] = ..., earliest: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
+class GrowthCut(_message.Message):
+    __slots__ = ("count", "seq", "offset")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    seq: int
+    offset: int
+    def __init__(self, count: _Optional[int] = ..., seq: _Optional[int] = ..., offset: _Optional[int] = ...) -> None: ...
+
 class Done(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -8,6 +8,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from tests.compatibility.golden import (
     group_samples,
+    growth_samples,
     mirror_samples,
     queue_samples,
     share_samples,
@@ -118,6 +119,7 @@ COLUMNS = [
     *mirror_samples.COLUMNS,
     *mirror_samples.REVERT_COLUMNS,
     *split_samples.COLUMNS,
+    *growth_samples.COLUMNS,
 ]
 
 

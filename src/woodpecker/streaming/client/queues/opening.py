@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from math import ceil
@@ -12,9 +12,11 @@ from typing import Literal
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS, NEEDS_UPGRADE
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -25,6 +27,8 @@ from woodpecker.streaming.work_frames import (
     OpenShared,
     SharedState,
 )
+
+AdminOf = Callable[[ChannelInfo], SubscriptionAdmin]
 
 PREFETCH_MAX = 100_000
 _EARLIEST = Start(form=StartForm.EARLIEST)
@@ -94,7 +98,7 @@ def as_ms(name: str, seconds: object, least_ms: int, most_ms: int) -> int:
 
 
 async def open_everywhere(
-    env: Environment, layout: Layout, request: OpenShared
+    env: Environment, layout: Layout, request: OpenShared, admin_of: AdminOf
 ) -> tuple[SharedState, Sequence[ChannelInfo]]:
     """Create or configure the subscription, and return its settings and its partitions.
 
@@ -110,6 +114,9 @@ async def open_everywhere(
     if state is None:
         if layout.is_first_alone:
             await layout.confine(request.name)
+        if others and request.ordered:
+            start, admins = request.start or _EARLIEST, map(admin_of, (first, *others))
+            await together(lambda one: one.check_key_order(request.name, start), list(admins))
         await open_all(env, others, request)
         state, done = await _open_with_target(env, first, request), 1 + len(others)
     while added := await layout.added_beyond(done, request.name):

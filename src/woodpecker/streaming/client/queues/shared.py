@@ -26,6 +26,7 @@ from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.queues.opening import (
     PREFETCH_MAX,
+    AdminOf,
     as_ms,
     check_count,
     open_added,
@@ -89,6 +90,8 @@ class SharedSubscription:
         request: OpenShared,
         prefetch: int | None,
         layout: Layout | None = None,
+        *,
+        admin_of: AdminOf,
     ) -> None:
         """Internal: use ``Channel.subscribe`` instead."""
         self.name = request.name
@@ -97,6 +100,7 @@ class SharedSubscription:
         self._layout = layout or Layout(env, partitions, is_whole=len(partitions) > 1)
         self._adding = asyncio.Lock()
         self._request = request
+        self._admin_of = admin_of
         self._buffer = Prefetcher(env.runtime, prefetch)
         self._ready = self._buffer.ready
         self._clock_ms = env.runtime.monotonic_ms
@@ -130,7 +134,9 @@ class SharedSubscription:
                 raise self._buffer.error
             if not self._is_open:
                 self._loop = asyncio.get_running_loop()
-                state, partitions = await open_everywhere(self._env, self._layout, self._request)
+                state, partitions = await open_everywhere(
+                    self._env, self._layout, self._request, self._admin_of
+                )
                 self._buffer.ack_wait_ms = state.ack_wait_ms
                 await self._join(partitions)
                 self._is_open = True

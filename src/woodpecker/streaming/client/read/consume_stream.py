@@ -26,6 +26,7 @@ from woodpecker.streaming.frames import (
     ConsumeUp,
     Credit,
     Data,
+    Grown,
     MapEntry,
     Moved,
     Progress,
@@ -133,7 +134,7 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
                     consumer = self._on(number)
                     if consumer is not None and consumer.has_started:
                         consumer.on_progress(frame)
-            case Data() | Started() | ConsumerEnded() | ConsumerRefused():
+            case Data() | Started() | Grown() | ConsumerEnded() | ConsumerRefused():
                 consumer = self._on(frame.consumer)
                 if consumer is not None:
                     self._give(consumer, frame, entry)
@@ -141,7 +142,7 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
     def _give(
         self,
         consumer: Consumer,
-        frame: Data | Started | ConsumerEnded | ConsumerRefused,
+        frame: Data | Started | Grown | ConsumerEnded | ConsumerRefused,
         entry: MapEntry,
     ) -> None:
         match frame:
@@ -150,6 +151,8 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
                 consumer.on_data(frame)
             case Started():
                 consumer.on_started(frame)
+            case Grown():
+                consumer.cuts = frame.cuts
             case ConsumerEnded():
                 consumer.end(None)
             case ConsumerRefused():

@@ -22,6 +22,7 @@ from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.core.channels.growth import Cuts
 from woodpecker.streaming.core.values import (
     EndForm,
     PartitionId,
@@ -91,6 +92,7 @@ class Consumer:
         next: all below it has come here; where to subscribe again. None: nothing is known yet.
         first: where the leader first said that it begins. ``has_begun`` is set then, or at its end.
         origin: that of its positions.
+        cuts: where added partitions have cut its partition.
         tail: the newest position known of the channel's end.
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
         may_have_gap: messages from the tick at which it starts may have been removed.
@@ -105,6 +107,7 @@ class Consumer:
         self.first: Position | None = None
         self.has_begun = asyncio.Event()
         self.origin = asked.origin
+        self.cuts: Cuts = ()
         self.is_on = self.has_started = False
         self.is_over = self.may_have_gap = False
         self.error: WoodpeckerError | None = None
@@ -161,7 +164,7 @@ class Consumer:
             return
         if self.origin is not None and frame.created_tick:
             self.origin = replace(self.origin, created_tick=frame.created_tick)
-        self.has_started = True
+        self.has_started, self.cuts = True, frame.cuts
         self.attempt = 0
         self.tail = frame.tail
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time

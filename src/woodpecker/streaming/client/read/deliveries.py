@@ -20,6 +20,7 @@ from woodpecker.streaming.client.messages import Message, TickSignal, tell_parti
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
+from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.places import position_of, start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import (
@@ -162,6 +163,8 @@ class ChannelDeliveries:
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
         self._turns = Turns()
+        self._follows = asked.stop.form not in (EndForm.TAIL, EndForm.POSITION)
+        self._gate = GrowthGate(self._turns, follows=self._follows and layout.is_whole)
         self._reached = Reached()
         self._given: tuple[int, Position] | None = None  # the last delivery's partition and end
         self._has_grown = self._is_closed = False
@@ -189,7 +192,7 @@ class ChannelDeliveries:
             number = next(iter(ready))
             part = self._parts[number]
             try:
-                delivery = part.poll()
+                delivery = self._gate.poll(number, part)
             except WoodpeckerError as error:
                 self._reached.end(error)
                 raise
@@ -199,8 +202,8 @@ class ChannelDeliveries:
                 ready.move_to_end(number)
                 tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
-            del ready[number]
-            if part.consumer.is_exhausted:
+            ready.pop(number, None)
+            if part.consumer.is_exhausted and not self._gate.holds(number):
                 self._unfinished.discard(number)
         raise Closed("this consumer is closed: open a new one")
 
@@ -289,7 +292,7 @@ class ChannelDeliveries:
             )
         for number, stop in enumerate(self._stops or [asked.stop] * count):
             self._add(self._starts.get(number, asked.start), stop)
-        if asked.stop.form not in (EndForm.TAIL, EndForm.POSITION):
+        if self._follows:
             layout.followers[self] = ChannelDeliveries._on_growth
 
     def _read_added(self) -> None:
@@ -314,6 +317,7 @@ class ChannelDeliveries:
         part.consumer.on_change = partial(self._turns.wake, number)
         self._parts.append(part)
         self._unfinished.add(number)
+        self._gate.expect(number)
 
     def _check_asked(self) -> None:
         if self._asked.ticks:

@@ -11,7 +11,7 @@ from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
-from woodpecker.errors import Corrupt, OutOfRange, Unavailable, WoodpeckerError
+from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -22,9 +22,10 @@ from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.core.channels.growth import count_at
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.read import replica_order
-from woodpecker.streaming.core.read.replica_order import Barrier, Front, Fronts
+from woodpecker.streaming.core.read.replica_order import Barrier, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
@@ -82,14 +83,17 @@ class _Partition:
     """One partition's consumer, and what was taken from it but is not applied yet.
 
     Attributes:
-        batch_ticks: the first tick of each batch in ``messages``.
+        batch_ticks: the first tick of each batch in ``messages``. Like ``heard_tick``, it is ranked.
+        is_cut: it has reached a cut that it may not pass.
         keys: as in ``Front``.
         heard_tick: no message at or below it is still to be taken from the consumer.
         confirmed: the end of what had arrived when the coordinator was last asked [C881].
         wanted: the furthest position that anybody waits for.
     """
 
-    def __init__(self, info: ChannelInfo, deliveries: Deliveries) -> None:
+    def __init__(self, info: ChannelInfo, deliveries: Deliveries, *, stops_at_cut: bool) -> None:
+        self.is_cut = False
+        self._stops_at_cut = stops_at_cut
         self.info = info
         self.deliveries = deliveries
         self.messages: list[Message] = []
@@ -107,13 +111,17 @@ class _Partition:
         while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES:
             if (delivery := self.deliveries.poll()) is None:
                 break
+            count = count_at(self.deliveries.consumer.cuts, delivery.place.seq)
+            if count and self._stops_at_cut:
+                self.is_cut = True
+                break
             # Other replicas may never get an ephemeral message.
             if (batch := delivery.messages) and not batch[0].is_ephemeral:
                 messages += batch
-                self.batch_ticks.append(batch[0].tick)
-                self.heard_tick = max(self.heard_tick, batch[-1].tick)
+                self.batch_ticks.append(rank(count, batch[0].tick))
+                self.heard_tick = max(self.heard_tick, rank(count, batch[-1].tick))
             elif delivery.signal is not None:
-                self.heard_tick = max(self.heard_tick, delivery.signal.tick)
+                self.heard_tick = max(self.heard_tick, rank(count, delivery.signal.tick))
             size_bytes += delivery.cost_bytes
             self.end = delivery.place
         check_beginning(self.deliveries, self.info)
@@ -131,14 +139,16 @@ class _Partition:
         """What the partition has next."""
         if not self.messages:
             return Front(self.heard_tick + 1)
-        return Front(self.messages[0].tick, self.batch_ticks[-1], self.keys)
+        first = self.messages[0]
+        count = count_at(self.deliveries.consumer.cuts, first.position.seq)
+        return Front(rank(count, first.tick), self.batch_ticks[-1], self.keys)
 
     def count_below(self, tick: int) -> int:
         """Return how many waiting messages belong to batches that begin below a tick."""
         if tick > self.batch_ticks[-1]:
             return len(self.messages)
         cut = self.batch_ticks[bisect_left(self.batch_ticks, tick)]
-        return bisect_left(self.messages, cut, key=attrgetter("tick"))
+        return bisect_left(self.messages, replica_order.tick_of(cut), key=attrgetter("tick"))
 
 
 class OrderedReader:
@@ -150,6 +160,7 @@ class OrderedReader:
         tombstones: for the first partitions, the seq and index below which none is needed [C883].
         read_points: returns one for each partition, taken after the call has begun.
         skipped: the ids of the barriers to leave out.
+        accepts_growth: whether a reader of one partition goes on beyond a cut [C967].
     """
 
     def __init__(
@@ -162,7 +173,10 @@ class OrderedReader:
         tombstones: Sequence[tuple[int, int]],
         read_points: ReadPoints,
         skipped: Collection[int],
+        *,
+        accepts_growth: bool = False,
     ) -> None:
+        self._stops_at_cut = not (layout.is_whole or accepts_growth)
         self.places = list(places)
         self._env = env
         self._lanes = lanes
@@ -171,7 +185,7 @@ class OrderedReader:
         self._read_points = read_points
         self._skipped = skipped
         self._first_count = len(created_ticks)
-        self._merges = replica_order.has_grown(created_ticks)
+        self._merges = replica_order.has_grown(layout.first.first_partitions, created_ticks)
         self._parts: list[_Partition] = []
         self._turns = Turns()
         self._stopped: dict[int, Barrier] = {}
@@ -237,10 +251,12 @@ class OrderedReader:
         part, place = self._parts[number], self.places[number]
         if number in self._stopped:
             return None
-        if part.end is None:
+        if part.end is None and not part.is_cut:
             part.fill()
             tell_partition(part.messages, number, self._layout.first_number)
             self._note_front(number)
+        if part.end is None and part.is_cut:
+            raise _cut_off(part.info)
         if part.end is None:
             # Only the leader knows that nothing lies between the last message and a read point.
             if place < part.wanted and place != part.hurried_at:
@@ -301,7 +317,7 @@ class OrderedReader:
                 needs_tombstones_from=self._tombstones.get(number, NOWHERE),
             )
             deliveries.consumer.on_change = partial(self._turns.wake, number)
-            self._parts.append(_Partition(info, deliveries))
+            self._parts.append(_Partition(info, deliveries, stops_at_cut=self._stops_at_cut))
             self._note_front(number)
 
     async def _confirm(self) -> None:
@@ -458,6 +474,14 @@ class OrderedReader:
                 self._layout.first.name, self._name_of(barrier),
                 next(replica_order.lacking(barrier, self._stopped)),
             )  # fmt: skip
+
+
+def _cut_off(info: ChannelInfo) -> InvalidRequest:
+    return InvalidRequest(
+        f"partitions were added to channel {info.topic or info.name!r}, which moved keys between "
+        "them. A replica of one partition would keep rows that are changed or deleted in another: "
+        "follow the whole channel, or pass accept_growth=True if its state does not depend on keys"
+    )
 
 
 def _arrived(part: _Partition) -> Position:

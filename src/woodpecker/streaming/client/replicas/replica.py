@@ -58,6 +58,7 @@ class ReplicaOptions:
     name: str | None
     trim: bool
     skip_barriers: Collection[int]
+    accept_growth: bool = False
     run: Run = run_here
 
     def check(self, functions: StateFunctions) -> None:
@@ -71,6 +72,8 @@ class ReplicaOptions:
             raise InvalidRequest("load= and snapshots=, which is the log for them, need each other")
         if type(self.trim) is not bool:
             raise InvalidRequest(f"trim={self.trim!r}: use True or False")
+        if type(self.accept_growth) is not bool:
+            raise InvalidRequest(f"accept_growth={self.accept_growth!r}: use True or False")
         ids = self.skip_barriers
         is_list = isinstance(ids, list | tuple | set | frozenset)
         if not is_list or any(type(one) is not int for one in ids):
@@ -456,7 +459,7 @@ class ChannelReplica(BaseReplica):
         ]
         self._reader = OrderedReader(
             self._env, self._lanes, self._layout, places, ticks, self._tombstones,
-            self._read_points, skipped,
+            self._read_points, skipped, accepts_growth=self._options.accept_growth,
         )  # fmt: skip
         self._places, self._changed_at = self._reader.places, dict(enumerate(places))
         self._count = self._saved_count = head.messages if head else 0

@@ -325,6 +325,17 @@ class SubscriptionAdmin:
         point = await ask_owner(self._env, self._info.pchannel, request, self._what)
         return point.stable or point.position
 
+    async def check_key_order(self, name: str, start: Start) -> None:
+        """Refuse a start from which a queue would have messages before a cut [C965]."""
+        request = GetReadPoint(pchannel=self._info.pchannel, vcid=self._info.vcid)
+        cuts = (await ask_owner(self._env, self._info.pchannel, request, self._what)).cuts
+        if cuts and (await self.first_from(start)).seq < cuts[-1].seq:
+            raise InvalidRequest(
+                f"the queue {name!r} cannot keep each key's order from that start, because "
+                f"partitions were added to channel {self._info.topic or self._info.name!r} since: "
+                "start at a later time or at 'latest', or use a subscription that is not shared"
+            )
+
     async def first_from(self, start: Start) -> Position:
         """Return the position of the first message from ``start`` on, or else of the end."""
         end = await self.end()

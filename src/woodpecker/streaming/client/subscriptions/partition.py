@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
 
 from woodpecker.errors import (
     Closed,
@@ -26,8 +29,10 @@ from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
+from woodpecker.streaming.client.read.growth_gate import GrowthGate
 from woodpecker.streaming.client.read.places import start_at
-from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.client.wakeup import Turns, Wakeup
+from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
@@ -46,11 +51,25 @@ IDLE_COMMIT_MS = (
 _log = logging.getLogger("woodpecker.streaming")
 
 
+class Whole(NamedTuple):
+    """What the partitions of one subscription share.
+
+    Attributes:
+        turns: gets a turn whenever ``poll`` may have something new to return or to raise.
+        store_before: stores what all partitions have acknowledged before their cuts for a number.
+    """
+
+    turns: Turns
+    gate: GrowthGate
+    store_before: Callable[[int], Awaitable[None]]
+
+
 class PartitionSubscription:
     """The part of a ``Subscription`` in one partition. That class documents the methods.
 
     Args:
-        wake: is called whenever ``poll`` may have something new to return or to raise.
+        number: its index among the partitions of its subscription.
+        whole: what those partitions share.
     """
 
     def __init__(
@@ -59,13 +78,18 @@ class PartitionSubscription:
         lane: ConsumeLane,
         info: ChannelInfo,
         cursor: str,
-        wake: Callable[[], None],
+        number: int,
+        whole: Whole,
     ) -> None:
         self.name = cursor
         self._env = env
         self._lane = lane
         self._info = info
-        self._wake = wake
+        self._number = number
+        self._whole = whole
+        self._wake = partial(whole.turns.wake, number)
+        self._committing = asyncio.Lock()
+        whole.gate.expect(number)
         self._state: CursorState | None = None
         self._acks: Acks | None = None
         self._deliveries: Deliveries | None = None
@@ -83,10 +107,6 @@ class PartitionSubscription:
         return "not open" if done is None else f"acknowledged below {done.seq}.{done.index}"
 
     # --- opening and closing ---
-
-    def renewed(self) -> PartitionSubscription:
-        """Return a copy that has never been opened."""
-        return PartitionSubscription(self._env, self._lane, self._info, self.name, self._wake)
 
     async def look(self) -> CursorState:
         """Return the stored state without taking over. Raises: NotFound, Unavailable."""
@@ -168,7 +188,7 @@ class PartitionSubscription:
         acks, deliveries = self._opened
         self.check()
         while not acks.is_full:
-            if (delivery := deliveries.poll()) is None:
+            if (delivery := self._whole.gate.poll(self._number, deliveries)) is None:
                 return []
             if messages := self._take(acks, delivery.messages, delivery.place):
                 return messages
@@ -201,8 +221,7 @@ class PartitionSubscription:
     def _changed(self) -> None:
         """Something came for the consumer: a place without messages counts even if nobody iterates."""
         acks, deliveries = self._opened
-        consumer = deliveries.consumer
-        place = consumer.take_place()
+        place = self._whole.gate.take_place(self._number, deliveries)
         if place is not None:
             acks.progress(place)
             self._moved(acks)
@@ -316,21 +335,50 @@ class PartitionSubscription:
         acks, _ = self._opened
         if not self._count and acks.done == self._committed:
             return
+        counted, done, ranges = self._count, acks.done, acks.ranges
+        if count := count_at(self.cuts, (ranges[-1][1] if ranges else done).seq):
+            await self._whole.store_before(count)
+        async with self._committing:
+            await self._store(done, ranges, can_wait=can_wait)
+        self._count -= counted
+
+    @property
+    def cuts(self) -> Cuts:
+        """Where added partitions have cut this one, as far as its leader has told."""
+        return () if self._deliveries is None else self._deliveries.consumer.cuts
+
+    async def store_before(self, count: int) -> bool:
+        """Store what is acknowledged before the cut for a number. Return whether that was all."""
+        cut = next((one for one in self.cuts if one.count >= count), None)
+        if cut is None or self._acks is None:
+            return False
+        async with self._committing:
+            before, done = self._committed, self._acks.done
+            assert before is not None
+            # An earlier ``low`` is safe, whereas that of ``done`` may lie beyond the cut.
+            end = replace(before, seq=cut.seq, index=0, term=done.term)
+            if before < min(done, end):
+                ranges = tuple(one for one in self._acks.ranges if one[1] < end)
+                await self._store(min(done, end), ranges, can_wait=False)
+        return done >= end
+
+    async def _store(
+        self, done: Position, ranges: tuple[tuple[Position, Position], ...], *, can_wait: bool
+    ) -> None:
         assert self._state is not None
-        counted, done = self._count, acks.done
+        assert self._committed is not None
         request = CommitCursor(
             pchannel=self._info.pchannel,
             vcid=self._info.vcid,
             cursor=self.name,
             generation=self._state.generation,
-            done=done,
-            ranges=acks.ranges,
+            done=max(done, self._committed),
+            ranges=ranges,
             can_wait=can_wait,
         )
         what = f"subscription {self.name!r}"
         await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
-        self._count -= counted
-        self._committed = done
+        self._committed = request.done
 
     def _over(self, error: WoodpeckerError) -> None:
         """Nothing more is delivered or stored."""

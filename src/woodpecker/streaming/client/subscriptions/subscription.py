@@ -26,7 +26,12 @@ from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition
 from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
-from woodpecker.streaming.client.subscriptions.partition import EARLIEST, PartitionSubscription
+from woodpecker.streaming.client.read.growth_gate import GrowthGate
+from woodpecker.streaming.client.subscriptions.partition import (
+    EARLIEST,
+    PartitionSubscription,
+    Whole,
+)
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import Position, Start, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -70,8 +75,9 @@ class Subscription:
         self._start = start
         self._where = where
         self._turns = Turns()
-        self._parts: list[PartitionSubscription] = []
-        self._add_parts()
+        self._storing = asyncio.Lock()
+        self._stored_count = 0  # all before the cuts for this number is stored as acknowledged
+        self._begin_parts()
         self._open_count = 0  # the parts up to this one are open
         self._messages: Iterator[Message] = iter(())
         self._source = self._parts[0]  # where those messages are from
@@ -114,7 +120,7 @@ class Subscription:
                     await together(PartitionSubscription.close, self._parts)
                 self._open_count = 0
                 self._turns.ready.clear()
-                self._parts = [part.renewed() for part in self._parts]
+                self._begin_parts()
                 self._source = self._parts[0]
                 raise
             self._layout.followers[self] = Subscription._on_growth
@@ -161,11 +167,34 @@ class Subscription:
 
         await together(open_one, parts)
 
+    def _begin_parts(self) -> None:
+        gate = GrowthGate(self._turns, follows=self._layout.is_whole)
+        self._whole = Whole(self._turns, gate, self._store_before)
+        self._parts: list[PartitionSubscription] = []
+        self._add_parts()
+
     def _add_parts(self) -> None:
         for info in self._layout.partitions[len(self._parts) :]:
-            lane = self._lane_of(info.pchannel)
-            wake = partial(self._turns.wake, len(self._parts))
-            self._parts.append(PartitionSubscription(self._env, lane, info, self.name, wake))
+            lane, number = self._lane_of(info.pchannel), len(self._parts)
+            part = PartitionSubscription(self._env, lane, info, self.name, number, self._whole)
+            self._parts.append(part)
+
+    async def _store_before(self, count: int) -> None:
+        """Store the acknowledgements before the cuts for a number, earlier cuts first [C966].
+
+        After a crash, the next consumer could otherwise get a key's old message again, but not its
+        new one.
+        """
+        if count <= self._stored_count:
+            return
+        async with self._storing:
+            counts = {cut.count for part in self._parts for cut in part.cuts}
+            is_stored = True
+            for due in sorted(one for one in counts if self._stored_count < one <= count):
+                store = partial(PartitionSubscription.store_before, count=due)
+                is_stored &= all(await together(store, self._parts))
+                if is_stored:
+                    self._stored_count = due
 
     def _on_growth(self) -> None:
         self._tasks.spawn(self._follow(), f"new partitions of {self.name}")

@@ -40,7 +40,7 @@ class Hold:
 
     Attributes:
         position: the seq and index from which the slowest subscription has yet to acknowledge.
-        offset: the offset from which the slowest queue has yet to finish.
+        offset: the offset from which the slowest queue has yet to finish, or that of a cut [C964].
     """
 
     position: tuple[int, int] = (NOT_HELD, 0)

@@ -25,6 +25,7 @@ from woodpecker.streaming.core.archive.search import log_begins
 from woodpecker.streaming.core.batch_meta import TxnRecords
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import broadcasts as broadcast_rules
+from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold, Vchannel
@@ -35,6 +36,7 @@ from woodpecker.streaming.core.offsets import COUNTING, Offsets, counted
 from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.transactional_ids import Phase
+from woodpecker.streaming.core.values import GrowthCut
 
 Txn = tuple[int, int]  # the producer id and the number of a Kafka transaction
 
@@ -151,6 +153,9 @@ def add_partition(
         retention_age_s=topic.retention_age_s,
     )
     fold.policies.set(vcid, policy_of(topic.attributes))
+    # The record may be older than a growth that the logs show.
+    if cuts := tuple(one for one in source.growths.of(old) if one.count <= topic.partitions):
+        fold.growths[vcid] = cuts
     for key in source.queues.keys_of(old):
         fold.queues.put((vcid, key[1]), source.queues[key])
     for key in source.subscriptions.keys_of(old):
@@ -160,6 +165,14 @@ def add_partition(
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:
         fold.promotions[vcid] = source.promotions[old]
+
+
+def finish_growth(fold: Fold) -> None:
+    """Cut the partitions at their ends if the backup has a cut for only some of them [C960]."""
+    counts = {vcid: growth.last_count(fold.growths.of(vcid)) for vcid in fold.vchannels}
+    count = growth.unfinished(len(counts), counts.values())
+    for vcid in [vcid for vcid, own in counts.items() if own < count]:
+        fold.growths.add(vcid, GrowthCut(count, fold.next_seq - 1, fold.offsets[vcid].next))
 
 
 def add_messages(

@@ -12,12 +12,14 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import takewhile
+from types import MappingProxyType
 from typing import NamedTuple
 
 from msgspec import structs
 
 from woodpecker.streaming.core.archive.records import Policy
 from woodpecker.streaming.core.backup.adoption import is_from_backup
+from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
@@ -97,13 +99,17 @@ def unsettled(topic: VchannelRecord, least_version: int) -> VchannelRecord:
 
 
 def marked_records(
-    records: Iterable[VchannelRecord], held: Mapping[int, Retention], deleted: Container[int]
+    records: Iterable[VchannelRecord],
+    held: Mapping[int, Retention],
+    deleted: Container[int],
+    cuts: Mapping[int, growth.Cuts] = MappingProxyType({}),
 ) -> Iterator[VchannelRecord]:
     """Yield all records of a backup, with a mark on those that its logs contradict.
 
     Args:
         held: the result of ``retention_in`` for all logs.
         deleted: the vcids that the logs have deleted.
+        cuts: those of the partitions that have any, by vcid.
     """
     topics = defaultdict[str, dict[str, VchannelRecord]](dict)
     gone: dict[str, VchannelRecord] = {}
@@ -119,7 +125,10 @@ def marked_records(
     for name, parts in topics.items():
         topic = parts.pop(name, None)
         if topic is not None and not _has_lost_a_partition(topic, gone):
-            yield from _marked_topic(topic, parts, held)
+            topic, *others = _marked_topic(topic, parts, held)
+            kept = [one for one in (topic, *others) if one.state in ALIVE]
+            counts = (growth.last_count(cuts.get(one.vcid, ())) for one in kept)
+            yield from (marked_if_growing(topic, counts), *others)
         else:
             # Partitions are deleted only with their topic, and a deletion cannot be undone [C11].
             yield from (_deleting(one) for one in (topic, *parts.values()) if one is not None)
@@ -146,6 +155,13 @@ def _marked_topic(
         topic = replace(topic, partitions=count, covered=min(topic.covered, count))
         parts = {name: one if name in listed else _deleting(one) for name, one in parts.items()}
     yield from (topic, *parts.values())
+
+
+def marked_if_growing(topic: VchannelRecord, last_counts: Iterable[int]) -> VchannelRecord:
+    """Mark the record if the last cuts of its partitions show an unfinished growth [C960]."""
+    return replace(
+        topic, growing_to=max(topic.growing_to, growth.unfinished(topic.partitions, last_counts))
+    )
 
 
 def _deleting(record: VchannelRecord) -> VchannelRecord:

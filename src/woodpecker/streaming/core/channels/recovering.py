@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import reduce
 
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.channels import reconciling
+from woodpecker.streaming.core.channels import growth, reconciling
 from woodpecker.streaming.core.channels.default_retention import without_mark
 from woodpecker.streaming.core.channels.modes import MODE, with_mark
 from woodpecker.streaming.core.channels.reconciling import Retention
@@ -38,6 +38,7 @@ class Found:
     mode: str = ""
     is_mirror: bool = False
     is_empty: bool = False
+    divided_by: int = 0  # the number of its last cut
 
 
 def found_in(pchannel: str, fold: Fold) -> Iterator[Found]:
@@ -50,6 +51,7 @@ def found_in(pchannel: str, fold: Fold) -> Iterator[Found]:
             retention=retention,
             is_mirror=vcid in fold.mirrors,
             is_empty=vcid in fold.offsets and not fold.offsets[vcid].next,
+            divided_by=growth.last_count(fold.growths.of(vcid)),
         )
 
 
@@ -135,6 +137,7 @@ def _following_logs(
         parts.append(part)
     held = [found[one.vcid] for one in parts if one.vcid in found]
     topic = replace(topic, partitions=len(parts), covered=min(topic.covered, len(parts)))
+    topic = reconciling.marked_if_growing(topic, [one.divided_by for one in held])
     return _with_retention(_with_source(topic, held), [one.retention for one in held])
 
 

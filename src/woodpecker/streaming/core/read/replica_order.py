@@ -6,7 +6,7 @@
   passed a read point that was taken after the broadcast had finished.
 - [C855] Adding partitions moves keys, and writers learn of it one after another, or never. So in a
   channel that has grown, batches go in the order of their ticks, and then of their partitions'
-  numbers. A stopped partition does not count. This order depends only on what is stored, so it is
+  numbers, and all that lies before the cuts of a growth goes first [C963]. A stopped partition does not count. This order depends only on what is stored, so it is
   the same in every replica. Only messages with different keys may overtake each other.
 - [C856] A partition that waits is not read, so its credit bounds what piles up for it.
 - [C881] A message is applied only after the coordinator was asked for added partitions, by a request
@@ -22,6 +22,8 @@ from typing import NamedTuple
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Position
+
+TICK_BITS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,13 +88,29 @@ def passed_without(
     ]
 
 
-def has_grown(created_ticks: Sequence[int]) -> bool:
-    """Whether partitions were added. Partition 0 is created after the original ones [C882]."""
+def has_grown(first_partitions: int, created_ticks: Sequence[int]) -> bool:
+    """Whether partitions were added, given the tick at which each was created."""
+    if first_partitions:
+        return len(created_ticks) > first_partitions
+    # Earlier versions did not store that number. They created partition 0 after the original ones.
     return max(created_ticks) > created_ticks[0]
 
 
+def rank(count: int, tick: int) -> int:
+    """Return what stands for a tick in the merge, beyond a cut for ``count`` partitions [C963].
+
+    A crash can put one log's ticks seconds ahead, so only the cuts are certain to order a key.
+    """
+    return (count << TICK_BITS) + tick
+
+
+def tick_of(rank: int) -> int:
+    """Return the tick from which a rank was made."""
+    return rank & ((1 << TICK_BITS) - 1)
+
+
 class Front(NamedTuple):
-    """What a partition that has not stopped has next.
+    """What a partition that has not stopped has next. Its ticks are those that ``rank`` returns.
 
     Attributes:
         first: the tick of its next message, or the lowest possible one if none has arrived.

@@ -23,6 +23,7 @@ from msgspec import Struct, structs
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
+from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal
 from woodpecker.streaming.core.tables.producers import Result, Session
@@ -61,6 +62,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     keep_alive_ms: int = 0
     grant_tick: int = -1
     type: str = ""
+    divided_by: int = 0
 
 
 class Pressure(Struct, frozen=True, kw_only=True):
@@ -130,7 +132,11 @@ def judge(
     plain = _malformed(asked, settings)
     if plain is not None:
         return Refuse(refusal=plain)
-    if (closed := write_refusal(fold, asked.vcid)) is not None:
+    closed = write_refusal(fold, asked.vcid)
+    if closed is None and asked.divided_by and asked.vcid in fold.growths:
+        topic = fold.vchannels[asked.vcid].topic
+        closed = growth.refusal_of(asked.divided_by, fold.growths[asked.vcid], topic)
+    if closed is not None:
         return _resting(fold, closed)
     txn: Txn | None = None
     if asked.number >= 0:

@@ -19,9 +19,11 @@ from woodpecker.streaming.core.batch_meta import (
     Create,
     Delete,
     Grant,
+    Grow,
     Keep,
     Trim,
 )
+from woodpecker.streaming.core.channels.growth import last_count
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables.broadcasts import RecordPosition
@@ -204,6 +206,15 @@ def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Ref
     if known == policy:
         return _written(fold, RecordPosition(seq=-1))
     return Write(body=SetPolicy(policy=policy), vcid=vcid)
+
+
+def judge_grow(fold: Fold, vcid: int, count: int) -> Write | Written | Refuse:
+    """AppendControl vc-grow. An order that was delayed must not undo a later one [C960]."""
+    if vcid not in fold.vchannels:
+        return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
+    if last_count(fold.growths.of(vcid)) >= count:
+        return _written(fold, RecordPosition(seq=-1))
+    return Write(body=Grow(count=count), vcid=vcid)
 
 
 def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Written | Refuse:

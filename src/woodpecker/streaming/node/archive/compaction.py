@@ -25,6 +25,7 @@ from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.archive.records import Policy, Slice
+from woodpecker.streaming.core.channels.growth import tombstones_kept_from
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.archive.keyed_entries import KafkaEntry, NativeEntry, open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
@@ -66,7 +67,9 @@ class Cleaned:
 def hold_of(leader: PchannelLeader, vcid: int) -> Hold:
     """Return what a channel's subscriptions and queues need now. The former must be loaded."""
     lowest = leader.subscriptions.lowest(vcid) or Position(NOT_HELD)
-    return Hold((lowest.seq, lowest.index), queued_from(leader.sequencer.fold, vcid))
+    fold = leader.sequencer.fold
+    offset = tombstones_kept_from(fold.growths.of(vcid), queued_from(fold, vcid))
+    return Hold((lowest.seq, lowest.index), offset)
 
 
 class CompactionPass:

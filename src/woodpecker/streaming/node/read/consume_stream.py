@@ -222,6 +222,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 may_have_gap=has_gap,
                 marks_ends=wish.joins,
                 created_tick=channel.tick,
+                cuts=leader.sequencer.fold.growths.of(wish.vcid),
             )
         )
         place.seat = leader.listeners.join(consumer)

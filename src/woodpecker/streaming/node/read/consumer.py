@@ -33,7 +33,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.archive.search import Wanted
-from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
+from woodpecker.streaming.core.batch_meta import BatchMeta, Grow, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery, without_content
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.start import out_of_range
@@ -152,6 +152,9 @@ class ServedConsumer:
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Send a slot that was just acknowledged, or fall behind. This is the hot path."""
+        if slot.meta is not None and type(slot.meta.column.body) is Grow:
+            cuts = self._serving.sequencer.fold.growths.of(self.vcid)
+            self._outbox.put(frames.Grown(consumer=self.number, cuts=cuts))
         if not self._reader.is_at_tail:
             if self._paused_at is not None and not self._is_open(self._paused_at):
                 self._paused_at = None

@@ -39,6 +39,7 @@ from woodpecker.streaming.core.backup.restoring import (
     with_letters_unsent,
 )
 from woodpecker.streaming.core.channels import reconciling
+from woodpecker.streaming.core.channels.growth import Cuts
 from woodpecker.streaming.core.channels.inheritance import missing_queues
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.share import ShareGroup
@@ -122,6 +123,7 @@ class Restoring:
         """
         ends = {one.vcid: 0 for one in channels if one.state is not Life.DELETED}
         held: dict[int, reconciling.Retention] = {}
+        cuts: dict[int, Cuts] = {}
         deleted: set[int] = set()
         retired: set[int] = set()
         groups: dict[str, ShareGroup] = {}
@@ -145,6 +147,7 @@ class Restoring:
             await save_fork(copied.log, fold, term, is_loss=False)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             held |= reconciling.retention_in(fold)
+            cuts |= fold.growths
             placed = (
                 one.vcid for one in channels if holder_of(one.pchannel, one.vcid) == copied.pchannel
             )
@@ -156,7 +159,8 @@ class Restoring:
         deleted |= retired.difference(held)
         if ages is not None:
             channels = ages.of_channels(channels, spans)
-        marked = {one.name: one for one in reconciling.marked_records(channels, held, deleted)}
+        records = reconciling.marked_records(channels, held, deleted, cuts)
+        marked = {one.name: one for one in records}
         missing = missing_queues(groups, queues, marked)
         prepared = Prepared(channels=marked, ends=ends, queues=missing, broken=broken)
         # Folds can be large, so each log is folded a second time instead of being kept in memory.

@@ -562,6 +562,7 @@ def _asked(batch: frames.Batch, session: _Session, count: int, size: int, type_:
         keep_alive_ms=batch.keep_alive_ms,
         grant_tick=batch.grant_tick,
         type=type_,
+        divided_by=batch.divided_by,
     )
 
 

@@ -1,0 +1,114 @@
+"""Lets a reader of a whole channel finish all partitions up to a cut before it goes beyond [C963]."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from typing import Protocol
+
+from woodpecker.streaming.client.read.consumer import Consumer, Delivery
+from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.core.channels import growth
+from woodpecker.streaming.core.values import Position
+
+ALL = sys.maxsize  # a number of partitions above that of every cut
+
+
+class Source(Protocol):
+    """The ``Deliveries`` of one partition."""
+
+    @property
+    def consumer(self) -> Consumer:
+        """Its state."""
+
+    def poll(self) -> Delivery | None:
+        """Return the next delivery, if one has arrived."""
+
+    def ask_progress(self) -> None:
+        """Ask the leader to say at once how far it has looked."""
+
+
+class GrowthGate:
+    """Stands between a reader and its partitions, and holds back one delivery of each at most.
+
+    A partition that is held back is not read, so its credit bounds what piles up for it.
+
+    Args:
+        turns: gets a turn for each partition that may go on.
+        follows: whether the reader will add the partitions that it learns of later.
+    """
+
+    def __init__(self, turns: Turns, *, follows: bool) -> None:
+        self._turns = turns
+        self._follows = follows
+        self._parts: dict[int, Source] = {}
+        self._passed: dict[int, int] = {}  # the number of the last cut before each one's place
+        self._tally = Counter[int]()  # of those numbers
+        self._held: dict[int, Delivery] = {}
+        self._awaited = 0  # the highest number of a cut at which anything has had to wait
+        self._asked_at: dict[int, Position | None] = {}  # where each last asked for progress
+
+    def expect(self, number: int) -> None:
+        """Count a partition that has yet to be read."""
+        self._passed[number] = 0
+        self._tally[0] += 1
+
+    def holds(self, number: int) -> bool:
+        """Whether a partition has a delivery that waits for the others."""
+        return number in self._held
+
+    def poll(self, number: int, part: Source) -> Delivery | None:
+        """Do the same as ``part.poll``, but return None while the delivery must wait."""
+        delivery = self._held.pop(number, None) or part.poll()
+        if delivery is None:
+            self._on_empty(number, part)
+            return None
+        if count := self._reach(number, part, delivery.place):
+            known = len(self._passed) if self._follows else ALL
+            if delivery.messages and not growth.may_hand_out(count, min(self._tally), known):
+                self._hold(number, delivery, count)
+                return None
+        return delivery
+
+    def take_place(self, number: int, part: Source) -> Position | None:
+        """Do the same as ``Consumer.take_place``, which must not pass a delivery that waits."""
+        place = None if number in self._held else part.consumer.take_place()
+        if place is not None:
+            self._reach(number, part, place)
+        return place
+
+    def _reach(self, number: int, part: Source, place: Position) -> int:
+        self._parts[number] = part
+        if not (cuts := part.consumer.cuts):
+            return 0
+        count = growth.count_at(cuts, place.seq)
+        self._pass(number, count)
+        return count
+
+    def _pass(self, number: int, count: int) -> None:
+        if count > (before := self._passed[number]):
+            self._passed[number] = count
+            self._tally[count] += 1
+            self._tally[before] -= 1
+            if not self._tally[before]:
+                del self._tally[before]
+                for held in self._held:
+                    self._turns.wake(held)
+
+    def _hold(self, number: int, delivery: Delivery, count: int) -> None:
+        self._held[number] = delivery
+        if count > self._awaited:
+            self._awaited = count
+            for other, part in self._parts.items():
+                if self._passed[other] < count:
+                    part.ask_progress()
+
+    def _on_empty(self, number: int, part: Source) -> None:
+        if part.consumer.is_exhausted:
+            self._pass(number, ALL)
+        elif self._passed[number] < self._awaited and (
+            self._asked_at.get(number) != part.consumer.next
+        ):
+            # A cut is no message, so only a report of progress shows that a partition has passed it.
+            self._asked_at[number] = part.consumer.next
+            part.ask_progress()
