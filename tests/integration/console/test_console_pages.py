@@ -320,7 +320,7 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
             async with jobs.partition(1).producer() as producer:
                 await producer.send_many([b"job"] * 10)
             async with jobs.subscribe(
-                "resize", shared=True, max_deliveries=5, prefetch=0
+                "resize", shared=True, max_deliveries=5, dead_letters="", prefetch=0
             ) as worker:
                 await worker.reject(await anext(worker))
                 await worker.nack([await anext(worker) for _ in range(2)], delay_s=3600)

@@ -293,7 +293,7 @@ async def test_a_redrive_passes_over_letters_that_were_trimmed():
 async def test_a_redrive_that_would_do_harm_or_nothing_is_refused():
     async with service_with_ann("db*") as (ann, admin, _):
         jobs = await admin.open_channel("db")
-        await reject(jobs, 0)
+        await reject(jobs, 0, dead_letters="")
         with pytest.raises(wp.InvalidRequest, match="no dead-letter channel"):
             await jobs.redrive("resize")
         await jobs.alter_queue("resize", dead_letters="hidden")
@@ -328,3 +328,60 @@ async def test_a_waiting_dead_letter_does_not_hold_up_its_key():
         async with asyncio.timeout(60):
             await reject(jobs, 2)
         assert (await jobs.describe_queue("resize")).rejected == 2
+
+
+@on_virtual_time
+async def test_by_default_dead_letters_go_to_a_channel_that_is_created_for_the_first():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs", partitions=2)
+        await reject(jobs, 0, max_deliveries=1)
+        await service.client.alter_channel("jobs", partitions=3)
+        assert (await jobs.redrive("resize")).messages == 0
+        assert await service.client.list_channels() == ["jobs"]
+        jobs = await service.client.open_channel("jobs")
+        await send(jobs.partition(2), b"rejected", b"failed")
+        async with jobs.subscribe("resize", shared=True) as workers:
+            await workers.reject(await anext(workers))
+            await workers.nack(await anext(workers))
+        assert (await when(jobs, lambda state: state.dead == 2)).dead_letters == "jobs.dead-letters"
+        letters = await read(service.client, "jobs.dead-letters")
+        assert [one.payload for one in letters] == [b"rejected", b"failed"]
+        assert (await jobs.redrive("resize")).messages == 2
+
+
+@on_virtual_time
+async def test_dead_letters_are_dropped_on_request():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await send(jobs, b"a")
+        await reject(jobs, 1, dead_letters="")
+        assert (await when(jobs, lambda state: state.dead == 1)).dead_letters is None
+        assert await service.client.list_channels() == ["jobs"]
+
+
+@on_virtual_time
+async def test_letters_wait_if_the_queues_creator_may_not_write_to_the_default_channel():
+    async with service_with_ann("db:5432") as (ann, admin, _):
+        await admin.create_channel("db:5432.dead-letters")
+        jobs = await admin.open_channel("db:5432")
+        await send(jobs, b"a")
+        await reject(await ann.open_channel("db:5432"), 1)
+        state = await when(jobs, lambda state: state.trouble)
+        assert (state.rejected, state.dead) == (1, 0) and "--dead-letters" in state.trouble
+        assert await read(admin, "db:5432.dead-letters") == []
+        await jobs.alter_queue("resize", dead_letters="failed")
+        await when(jobs, lambda state: state.dead == 1)
+        assert len(await read(admin, "failed")) == 1
+
+
+@on_virtual_time
+async def test_the_default_channel_is_not_created_beyond_a_quota():
+    async with two_members() as service:
+        jobs = await service.client.create_channel("jobs")
+        await service.access.change(lambda old: users.with_quota(old, "jobs*", Quota(channels=1)))
+        await asyncio.sleep(10)
+        await send(jobs, b"a")
+        await reject(jobs, 1)
+        assert "quota" in (await when(jobs, lambda state: state.trouble)).trouble
+        await service.access.change(lambda old: users.with_quota(old, "jobs*", Quota(channels=2)))
+        await when(jobs, lambda state: state.dead == 1)

@@ -122,7 +122,7 @@ async def test_a_trim_can_stop_at_a_queue_and_otherwise_names_it():
     async with a_service() as service:
         jobs = await service.native.create_channel("jobs")
         await send(jobs, b"a", b"b", b"c")
-        await reject(jobs, 1)
+        await reject(jobs, 1, dead_letters="")
         held = await jobs.trim("latest", hold=True)
         assert (held.messages, held.held_by) == (1, "resize")
         assert (await jobs.trim("latest")).behind == ("resize",)

@@ -14,6 +14,7 @@ from woodpecker.streaming.client.queues.opening import SharedOptions, open_all
 from woodpecker.streaming.client.queues.redrive import Redrive, Redriving
 from woodpecker.streaming.client.queues.state import QueueState, state_of, total_of
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import QueueReport
@@ -87,8 +88,14 @@ class QueueAdmin:
             raise InvalidRequest(
                 f"dead letters go back to a whole channel: open {first.topic or first.name!r}"
             )
-        target = (await self.describe_queue(cursor)).dead_letters
-        if not (target := dead_letters or target):
+        state = await self.describe_queue(cursor)
+        target = dead_letters or state.dead_letters
+        if target == NO_CHANNEL:
+            raise InvalidRequest(
+                f"subscription {cursor!r} has no dead-letter channel yet: choose one with "
+                "`woodpecker subscription alter`, and its rejected messages go there"
+            )
+        if not target:
             raise InvalidRequest(
                 f"subscription {cursor!r} has no dead-letter channel, so nothing was kept"
             )
@@ -101,7 +108,12 @@ class QueueAdmin:
                 f"channel {first.name!r} is compacted, so an old message that is sent again would "
                 f"replace the newest value of its key: read {target!r} and send what is still valid"
             )
-        holders = [self._admin_of(info) for info in await locate(self._env, target)]
+        try:
+            holders = [self._admin_of(info) for info in await locate(self._env, target)]
+        except NotFound:
+            if dead_letters or state.dead or not target.endswith(DEFAULT_SUFFIX):
+                raise
+            holders = []  # the default channel is created for the first letter
         return await Redriving(self._env, self._lanes, sources, cursor).run(holders)
 
     def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:

@@ -11,6 +11,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.client.write.verbatim import Verbatim, send_each
+from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.ports import Dialer, Endpoint
 from woodpecker.streaming.settings import StreamSettings
@@ -49,14 +50,21 @@ class DeadLetterOutlet:
 
         Raises: WoodpeckerError: the channel does not take dead letters now.
         """
+        if channel == NO_CHANNEL:
+            raise NotFound(
+                "the queue has no channel for them, because its creator could not use the default "
+                "one: choose one with `woodpecker subscription alter --dead-letters CHANNEL`"
+            )
         await self._client.open()
         try:
             target = await self._client.open_channel(channel)
         except NotFound:
-            raise NotFound(
-                f"there is no channel {channel!r}: create it, or choose another one with "
-                "`woodpecker subscription alter`"
-            ) from None
+            if not channel.endswith(DEFAULT_SUFFIX):
+                raise NotFound(
+                    f"there is no channel {channel!r}: create it, or choose another one with "
+                    "`woodpecker subscription alter`"
+                ) from None
+            target = await self._client.create_channel(channel, exist_ok=True)
         if target.compaction is not None:
             raise InvalidRequest(
                 f"channel {channel!r} is compacted and would keep only one dead letter of each "

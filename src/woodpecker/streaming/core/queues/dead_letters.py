@@ -2,6 +2,9 @@
 
 [C89] A rejected message is finished only after its dead letter is durable. Until then every leader
 sends it again, so it arrives at least once.
+
+[C1035] A native queue drops rejected messages only if it was told to. By default they go to a channel
+that is named after the queue's, and is created for the first of them.
 """
 
 from __future__ import annotations
@@ -21,6 +24,10 @@ ENCODING = PREFIX + b"encoding"
 # The only one of these properties on a message that was sent back. It names the subscription.
 REDRIVEN = PREFIX + b"redriven"
 _OWN = frozenset((CHANNEL, PARTITION, OFFSET, SUBSCRIPTION, DELIVERIES, REASON, ENCODING, REDRIVEN))
+
+DEFAULT_SUFFIX = ".dead-letters"
+# No channel can have this name, so the letters of a queue with it wait until it gets another.
+NO_CHANNEL = "(none yet)"
 
 # The properties above may exceed a message's limits by this much, so that every message fits.
 EXTRA_BYTES = 2048

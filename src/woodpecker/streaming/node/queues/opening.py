@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from woodpecker.core.ids import check_name
+from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.queues.dead_letters import DEFAULT_SUFFIX, NO_CHANNEL
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.queues.letters import source_of
 from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState
 
 
@@ -32,10 +34,11 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         # Whoever may use a name may choose the settings of a new queue, as for a new share group.
         _check_may_configure(leader, request, QueueSettings(), Action.CONFIGURE_GROUP)
         await _check_target(leader, request, "")
-        queue = await leader.queues.open(
-            vcid, name, _changed(QueueSettings(), request), request.start
-        )
-        checked = request.dead_letters or ""
+        checked = request.dead_letters
+        if checked is None:
+            checked = await _default_target(leader, vcid)
+        settings = _changed(QueueSettings(dead_letters=checked), request)
+        queue = await leader.queues.open(vcid, name, settings, request.start)
     _check_fixed(request, queue.settings)
     # Another worker may create or change the queue while this request waits.
     while checked != queue.settings.dead_letters:
@@ -90,13 +93,35 @@ async def check_dead_letters(
 
 
 async def _check_target(leader: PchannelLeader, request: OpenShared, stored: str) -> None:
-    if stored and request.dead_letters not in (None, stored):
+    if stored not in ("", NO_CHANNEL) and request.dead_letters not in (None, stored):
         # Otherwise any reader could have the dead letters dropped, or take them for itself.
         record = await _record_of(leader, stored)
         topic = "" if record is None else record.topic
         _check_may_write(leader, stored, topic, "stop the dead letters that go to")
-    if target := request.dead_letters:
+    target = request.dead_letters
+    if not target or target == NO_CHANNEL:
+        return
+    # Added partitions inherit the default before its channel exists.
+    if not target.endswith(DEFAULT_SUFFIX) or target != await _default_target(leader, request.vcid):
         await check_dead_letters(leader, request.vcid, target, is_new=target != stored)
+
+
+async def _default_target(leader: PchannelLeader, vcid: int) -> str:
+    """Return the default dead-letter channel if the caller could have named it [C1035].
+
+    The member creates it and writes to it with its own permissions, so this is the only check.
+    """
+    target = (await source_of(leader, vcid, "")).channel + DEFAULT_SUFFIX
+
+    def may(action: Action) -> bool:
+        refusal = leader.context.authorizer.refusal(action, target, PRINCIPAL.get())
+        if refusal is not None and refusal.kind is ErrorCode.UNAVAILABLE:
+            raise Refused(refusal)
+        return refusal is None
+
+    if len(target) > MAX_NAME_CHARS or not may(Action.WRITE):
+        return NO_CHANNEL
+    return target if may(Action.CREATE) or await _record_of(leader, target) else NO_CHANNEL
 
 
 def _check_may_configure(

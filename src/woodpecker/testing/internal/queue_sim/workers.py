@@ -33,7 +33,7 @@ def subscribe(
         shared=True,
         ack_wait_s=queue.ack_wait_s,
         max_deliveries=queue.max_deliveries or None,
-        dead_letters=queue.dead_letters or None,
+        dead_letters=queue.dead_letters,
         ordered="key" if queue.is_ordered else None,
         prefetch=prefetch,
     )
