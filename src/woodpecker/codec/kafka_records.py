@@ -1,8 +1,8 @@
 """Kafka's record batches (magic 2): pure functions that validate, patch, unpack and build them.
 
 A batch is stored and served as its producer made it. The CRC does not cover the base offset and
-the leader epoch, so both can be set without computing it again. The records themselves are only
-unpacked where they are needed, such as for native consumers and for look-ups by time.
+the leader epoch, so both can be set without computing it again. The records themselves are checked
+on arrival, and unpacked only where they are needed, such as for native consumers.
 
 A batch within the limits may have nine million records, so it is only ever opened in steps. Each
 step reports its *work*, in units of one small record, which callers charge to a ``WorkBudget``.
@@ -15,7 +15,7 @@ from bisect import bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum, auto
-from itertools import pairwise, repeat
+from itertools import islice, pairwise, repeat
 
 from msgspec import Struct
 
@@ -55,6 +55,9 @@ HELD_RECORDS = 10_000  # the records of a larger batch are parsed again rather t
 # A record cannot be divided into steps, and it could otherwise have 32 million headers.
 HEADERS_MAX_COUNT = 20_000
 TIME_MAX_MS = (1 << 63) - 1
+# ``check_records`` takes what producers send by default in one step, of ten milliseconds at most.
+QUICK_RECORDS, QUICK_BYTES = 10_000, 2 << 20
+QUICK_PER_WORK = 3  # it passes this many records or headers in the time of parsing one
 
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 # Kafka's cleaner has replaced the base time with the time at which the tombstones may be removed.
@@ -149,6 +152,89 @@ def check(
     if crc32c(memoryview(data)[_CRC_FROM:]) != head.checksum:
         raise BadBatch(Defect.WRONG_CHECKSUM, "the checksum of a record batch is wrong")
     return head
+
+
+def check_records(data: bytes, head: BatchHead) -> tuple[bool, int]:
+    """Return whether the records of a checked batch are certainly sound, and the work of that.
+
+    This runs for every produced batch, so it builds nothing and gives up on a large or unusual
+    one. Only ``OpenBatch.scan`` can then judge it, and say what is wrong.
+    """
+    if head.count > QUICK_RECORDS:
+        return False, 0
+    at, work = _RECORDS_FROM, head.count // QUICK_PER_WORK
+    try:
+        if codec := head.attributes & 7:
+            if head.size > QUICK_BYTES:
+                return False, 0
+            pieces = [*islice(decompressing(codec, data[at:], QUICK_BYTES), STEP_RECORDS)]
+            if len(pieces) == STEP_RECORDS:
+                raise IndexError
+            data, at = b"".join(pieces), 0
+            work += PART_WORK + len(pieces) + len(data) // RECORD_WORK_BYTES
+        return True, work + _pass_records(data, at, head.count) // QUICK_PER_WORK
+    except (Corrupt, IndexError):
+        return False, work + STEP_RECORDS
+
+
+def _pass_records(data: bytes, at: int, count: int) -> int:  # noqa: C901, PLR0912  see below
+    """Return the number of headers. Raise IndexError unless sound records fill the rest of ``data``.
+
+    Varints of one or two bytes are read in place, because calls would triple the time.
+    """
+    headers = 0
+    for row in range(count):
+        if (byte := data[at]) < 0x80:
+            size, at = (byte >> 1) ^ -(byte & 1), at + 1
+        elif (second := data[at + 1]) < 0x80:
+            size, at = (byte >> 1 & 0x3F | second << 6) ^ -(byte & 1), at + 2
+        else:
+            size, at = _varint(data, at)
+        end = at + size
+        if data[at]:  # no attribute of a record is defined
+            raise IndexError
+        at = at + 2 if data[at + 1] < 0x80 else _varint(data, at + 1)[1]  # the time
+        if (byte := data[at]) < 0x80:
+            delta, at = (byte >> 1) ^ -(byte & 1), at + 1
+        elif (second := data[at + 1]) < 0x80:
+            delta, at = (byte >> 1 & 0x3F | second << 6) ^ -(byte & 1), at + 2
+        else:
+            delta, at = _varint(data, at)
+        if (byte := data[at]) < 0x80:  # the key
+            at += 1 if byte & 1 else 1 + (byte >> 1)
+        else:
+            at = _pass_field(data, at)
+        if (byte := data[at]) < 0x80:  # the value
+            at += 1 if byte & 1 else 1 + (byte >> 1)
+        elif (second := data[at + 1]) < 0x80 and not byte & 1:
+            at += 2 + (byte >> 1 & 0x3F | second << 6)
+        else:
+            at = _pass_field(data, at)
+        if byte := data[at]:
+            if byte & 0x81 or (headers := headers + (byte >> 1)) > HEADERS_MAX_COUNT:
+                raise IndexError
+            at = _pass_headers(data, at + 1, byte >> 1)
+        else:
+            at += 1
+        if at != end or delta != row:
+            raise IndexError
+    if at != len(data):
+        raise IndexError
+    return headers
+
+
+def _pass_headers(data: bytes, at: int, count: int) -> int:
+    for _ in range(count):
+        if (byte := data[at]) & 1:  # a name must not be null
+            raise IndexError
+        at = at + 1 + (byte >> 1) if byte < 0x80 else _pass_field(data, at)
+        at = _pass_field(data, at) if (byte := data[at]) & 0x81 else at + 1 + (byte >> 1)
+    return at
+
+
+def _pass_field(data: bytes, at: int) -> int:
+    size, at = _varint(data, at)
+    return at + size if size > 0 else at
 
 
 def has_doubtful_count(head: BatchHead) -> bool:

@@ -236,6 +236,11 @@ class BatchRules:
     before_max_ms: int | None = None
     needs_keys: bool = False
 
+    @property
+    def concern_records(self) -> bool:
+        """Whether they ask something of the key or time of each record."""
+        return self.needs_keys or self.before_max_ms is not None
+
 
 class NewBatch(Struct, frozen=True):
     """Holds a produced record batch (magic 2) that ``codec/kafka_records.py`` has validated.

@@ -75,6 +75,7 @@ class ProduceCall(Struct, eq=False):
         size: The memory that it counts with.
         partitions, outcomes: One for each batch, once the request has started. A partition is None
             if the batch was refused without it.
+        sound_count: How many batches, from the first on, are known to have sound records.
     """
 
     envelope: Envelope
@@ -84,6 +85,7 @@ class ProduceCall(Struct, eq=False):
     partitions: Sequence[Partition | None] = ()
     outcomes: list[Outcome] | None = None
     throttle_ms: int = 0
+    sound_count: int = 0
 
 
 def call_of(request: Request, body: ProduceRequest, size: int) -> ProduceCall:

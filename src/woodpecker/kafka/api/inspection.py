@@ -1,8 +1,7 @@
-"""Decides which produced batches are opened before they are written, and checks their records.
+"""Checks the records of every produced batch before it is written [C1060].
 
-Parsing every record would make producing many times as expensive. A client that builds batches
-wrongly does so from the start, so a connection's batches are parsed only until one of their kind
-has been sound. After one that was not, all of them are.
+An ordinary batch passes a quick check that builds nothing. Any other is parsed in steps, and so is
+each batch of a topic whose settings concern the keys or times of records.
 """
 
 from __future__ import annotations
@@ -16,8 +15,7 @@ from woodpecker.codec.kafka_records import (
     Defect,
     OpenBatch,
     RecordColumns,
-    has_doubtful_count,
-    may_be_too_large,
+    check_records,
     refusal_of,
 )
 from woodpecker.errors import Corrupt
@@ -32,6 +30,8 @@ from woodpecker.runtime.work_budget import WorkBudget
 NO_TIME = -1
 # A response names at most this many records of a batch, which may have millions.
 RECORD_ERRORS_MAX_COUNT = 10_000
+# Less work than this is part of what any request costs.
+FREE_WORK = 16
 NEEDS_KEY = "this topic is compacted, so every record needs a key"
 
 
@@ -50,23 +50,21 @@ class Inspector:
         self._runtime = runtime
         self._work = WorkBudget(scheduler)
         self._naming = WorkBudget(work=3 * RECORD_ERRORS_MAX_COUNT)
-        # A kind is a codec, and whether there are several records, which some faults need.
-        self._sound_kinds: set[tuple[int, bool]] = set()
-        self._is_faulty = False
 
-    def must_open(self, rules: BatchRules, data: bytes, head: BatchHead) -> bool:
-        """Return whether a batch with a valid header needs ``inspect``."""
-        codec, is_multiple = head.attributes & 7, head.count > 1
-        return (
-            (codec, is_multiple) not in self._sound_kinds
-            or rules.needs_keys
-            or rules.before_max_ms is not None
-            or (is_multiple and has_doubtful_count(head))
-            or (codec != 0 and may_be_too_large(data, head))
-        )
+    def is_sound(self, data: bytes, head: BatchHead) -> bool:
+        """Return True if the records pass the quick check, and this turn has room for that."""
+        if self._work.is_spent:
+            return False
+        is_sound, work = check_records(data, head)
+        if work > FREE_WORK:
+            self._work.charge(work)
+        return is_sound
 
-    async def inspect(self, rules: BatchRules, data: bytes) -> None:
-        """Parse a batch. Raises: BadBatch. FaultyRecords: a setting of the topic forbids it."""
+    async def inspect(self, rules: BatchRules, data: bytes, head: BatchHead) -> None:
+        """Check a batch. Raises: BadBatch. FaultyRecords: a setting of the topic forbids it."""
+        await self._work.spend(0)
+        if not rules.concern_records and self.is_sound(data, head):
+            return
         batch, now_ms = OpenBatch(data), self._runtime.now_us() // 1000
         has_age_limit = rules.before_max_ms is not None and not rules.has_append_time
         keyless: list[int] = []
@@ -81,11 +79,7 @@ class Inspector:
             if flaw := batch.wrong_order or batch.flaw:
                 raise Corrupt(flaw)
         except Corrupt as error:
-            self._is_faulty = True
-            self._sound_kinds.clear()
             raise refusal_of(error) from None
-        if not self._is_faulty:
-            self._sound_kinds.add((batch.head.attributes & 7, batch.head.count > 1))
         if keyless:
             reason = batch_error_of(BadBatch(Defect.INVALID, NEEDS_KEY))
             raise FaultyRecords(reason, NEEDS_KEY, keyless)

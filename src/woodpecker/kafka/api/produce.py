@@ -129,8 +129,12 @@ class ProduceHandler:
             heads = [*map(check, batches)]
         except BadBatch:
             return False
-        if any(map(self._needs_wait, partitions, batches, heads)):
-            return False
+        for partition, data, head in zip(partitions, batches, heads, strict=True):
+            if partition.is_stalled or partition.rules.concern_records:
+                return False
+            if not self._inspector.is_sound(data, head):
+                return False
+            call.sound_count += 1
         call.partitions = partitions
         if len(batches) > 1 and envelope.header.version <= UNDIVIDED_UNTIL_VERSION:
             prepared = [*zip(partitions, heads, strict=True)]
@@ -157,8 +161,7 @@ class ProduceHandler:
             limited = [await _limited(context, *name) for name in envelope.names]
             has_waited = await self._wait_for_quotas(limited, call.batches)
         txn = None if envelope.transactional_id is None else await _verify(context, call)
-        batches = list(zip(names, call.batches, strict=True))
-        prepared = [await self._prepare(call, name, data, by_id) for name, data in batches]
+        prepared = [await self._prepare(call, at, name, by_id) for at, name in enumerate(names)]
         call.partitions = [None if isinstance(one, BatchOutcome) else one[0] for one in prepared]
         call.outcomes = self._put_prepared(call, names, prepared, txn)
         if _is_over_quota(call.partitions) or has_waited:
@@ -187,10 +190,10 @@ class ProduceHandler:
             call.throttle_ms = min(quotas.charge_client(self._writer, sizes), INT32_MAX)
 
     async def _prepare(
-        self, call: ProduceCall, name: tuple[str, int], data: bytes, by_id: TopicsById | None
+        self, call: ProduceCall, at: int, name: tuple[str, int], by_id: TopicsById | None
     ) -> _Prepared:
         """Return a batch's partition and header once it may be written, or else its refusal."""
-        envelope = call.envelope
+        envelope, data = call.envelope, call.batches[at]
         if envelope.acks not in (0, *DURABLE):
             return self._refused(KafkaRefusal(Error.INVALID_REQUIRED_ACKS, ""))
         if envelope.header.too_large:
@@ -198,23 +201,14 @@ class ProduceHandler:
         try:
             head = check(data)
             partition = await self._open(name, head, by_id)
-            if self._needs_wait(partition, data, head):
-                await self._wait(partition, data, head)
+            while partition.is_stalled:
+                await self._context.runtime.sleep_ms(STALLED_STEP_MS)
+            rules = partition.rules
+            if len(data) <= rules.max_bytes and (at >= call.sound_count or rules.concern_records):
+                await self._inspector.inspect(rules, data, head)
         except (BadBatch, KafkaRefusal) as error:
             return self._refused(error)
         return partition, head
-
-    def _needs_wait(self, partition: Partition, data: bytes, head: BatchHead) -> bool:
-        """Return whether ``_wait`` has work to do. Both ways of starting a request ask this."""
-        return partition.is_stalled or self._inspector.must_open(partition.rules, data, head)
-
-    async def _wait(self, partition: Partition, data: bytes, head: BatchHead) -> None:
-        """Wait for the log, and check the records. Raises: BadBatch, KafkaRefusal."""
-        while partition.is_stalled:
-            await self._context.runtime.sleep_ms(STALLED_STEP_MS)
-        rules = partition.rules
-        if len(data) <= rules.max_bytes and self._inspector.must_open(rules, data, head):
-            await self._inspector.inspect(rules, data)
 
     async def _open(
         self, name: tuple[str, int], head: BatchHead, by_id: TopicsById | None
