@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
+from tests.integration.streaming_kit import run
 from tests.kafka.conftest import CACHE, up_for_kafka
 from tests.kafka.librdkafka import TIMEOUT_S
 from tests.kafka.tools import kafka_tools
@@ -145,12 +146,14 @@ async def test_the_tools_print_the_same_as_on_kafka(ours, tools, tmp_path):
         assert not differences, "\n".join(differences)
 
 
-async def test_one_server_with_three_replicas_and_unsupported_commands(ours, tools):
+async def test_one_server_with_three_replicas_and_unsupported_commands(ours, tools, tmp_path):
     create = "topics --create --topic t --replication-factor 3 --config min.insync.replicas=2"
-    assert (await tools.run(ours, create)).ok
+    assert "one disk" in (await tools.run(ours, create)).text
+    assert (await tools.run(ours, "topics --create --topic t")).ok
+    run(tmp_path / "store", "channel", "alter", "t", "--attribute", "kafka-replication-factor=3")
     assert "ReplicationFactor: 3" in (await tools.run(ours, "topics --describe")).text
-    for problem in ("under-min-isr", "at-min-isr", "under-replicated", "unavailable"):
-        assert await output(tools, ours, f"topics --describe --{problem}-partitions") == []
+    assert await output(tools, ours, "topics --describe --under-replicated-partitions")
+    assert await output(tools, ours, "topics --describe --unavailable-partitions") == []
     assert (await tools.run(ours, f"{PLAN} plan.json --execute")).ok
     assert "ReplicationFactor: 1" in (await tools.run(ours, "topics --describe")).text
     for command, advice in REFUSED.items():

@@ -188,11 +188,11 @@ async def test_the_locks_of_share_groups(woodpecker_kafka):
 
 
 @pytest.mark.parametrize("setting", [{"no.such.thing": "1"}, {"segment.bytes": "many"}])
-def test_topic_settings_are_refused_as_in_kafka(woodpecker_kafka, setting, caplog):
+def test_topic_settings_are_refused_as_in_kafka(woodpecker_kafka, setting):
     ((name, value),) = setting.items()
     admin = admin_of(woodpecker_kafka.bootstrap_servers)
-    woodpecker_kafka.create_topic("prepared", config=setting)
-    assert f"in Kafka, {name}=" in caplog.text
+    with pytest.raises(wp.InvalidRequest, match=name):
+        woodpecker_kafka.create_topic("prepared", config=setting)
     with pytest.raises(KafkaException, match=f"INVALID_CONFIG.*{name}"):
         result(admin.create_topics([kafka.NewTopic("t", config=setting)]))
     woodpecker_kafka.create_topic("t")

@@ -157,6 +157,10 @@ def retention_ms(address):
     return int(found.result(TIMEOUT_S)["retention.ms"].value)
 
 
+# These members share one disk, so a Kafka client cannot ask them for three replicas.
+DECLARE_THREE_REPLICAS = "channel", "alter", "orders", "--attribute", "kafka-replication-factor=3"
+
+
 async def start_for_kafka(cluster):
     """Where its members serve Kafka's clients."""
     addresses = []
@@ -175,8 +179,9 @@ async def test_leaders_move_and_clients_follow(tmp_path, protocol):
         addresses = await start_for_kafka(cluster)
         everywhere = ",".join(addresses)
         admin = AdminClient({"bootstrap.servers": everywhere})
-        made = admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"]
+        made = admin.create_topics([NewTopic("orders", PARTITIONS, 1)])["orders"]
         await asyncio.to_thread(made.result, TIMEOUT_S)
+        await cluster.shell(*DECLARE_THREE_REPLICAS)
         # A member answers from memory, and hears of one that started after it within some seconds.
         async with asyncio.timeout(TIMEOUT_S):
             while await brokers_of(admin) != sorted(addresses):

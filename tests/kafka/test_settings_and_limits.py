@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 import pytest_asyncio
 from confluent_kafka import (
     TIMESTAMP_LOG_APPEND_TIME,
     Consumer,
     KafkaError,
+    KafkaException,
     Producer,
     TopicPartition,
 )
@@ -52,12 +51,11 @@ def consume(options, topic, count):
         consumer.close()
 
 
-def test_settings_are_applied_or_shown_as_not_enforced(server):
-    store, options = server
+def test_settings_are_applied_or_refused(server):
+    _, options = server
     settings = {
         "message.timestamp.type": "LogAppendTime",
         "max.message.bytes": "1000",
-        "message.timestamp.difference.max.ms": "5",
     }
     admin = AdminClient(options)
     admin.create_topics([NewTopic("strict", 1, 1, config=settings)])["strict"].result(TIMEOUT_S)
@@ -68,8 +66,11 @@ def test_settings_are_applied_or_shown_as_not_enforced(server):
     assert read.timestamp() == sent.timestamp()
     assert read.timestamp()[0] == TIMESTAMP_LOG_APPEND_TIME
     assert read.timestamp()[1] > 1_000
-    described = json.loads(run(store, "--output", "json", "channel", "describe", "strict"))
-    assert list(described["not_enforced"]) == ["message.timestamp.difference.max.ms"]
+    for name in ("message.timestamp.difference.max.ms", "vendor.tiering", "min.insync.replicas"):
+        with pytest.raises(KafkaException, match=f"INVALID_CONFIG.*{name}"):
+            admin.create_topics([NewTopic("t", 1, 1, config={name: "2"})])["t"].result(TIMEOUT_S)
+    with pytest.raises(KafkaException, match=r"INVALID_REPLICATION_FACTOR.*one disk"):
+        admin.create_topics([NewTopic("t", 1, 3)])["t"].result(TIMEOUT_S)
 
 
 @pytest.mark.parametrize("acks", [-1, 0])

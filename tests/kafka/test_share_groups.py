@@ -132,7 +132,7 @@ async def test_java_follows_leaders_that_are_killed(tmp_path):
         stack.push_async_callback(lambda: asyncio.gather(*(one.stop() for one in cluster.members)))
         everywhere = ",".join(await start_for_kafka(cluster))
         admin = AdminClient({"bootstrap.servers": everywhere})
-        made = admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"]
+        made = admin.create_topics([NewTopic("orders", PARTITIONS, 1)])["orders"]
         await asyncio.to_thread(made.result, TIMEOUT_S)
         earliest = ConfigEntry(
             "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET

@@ -11,8 +11,9 @@ import pytest_asyncio
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.integration.cluster.test_members import Cluster
+from tests.integration.streaming_kit import run
 from tests.kafka.conftest import CACHE, JAVA
-from tests.kafka.test_cluster import TIMEOUT_S, start_for_kafka
+from tests.kafka.test_cluster import DECLARE_THREE_REPLICAS, TIMEOUT_S, start_for_kafka
 from tests.kafka.test_same_answers import HERE, lines_of
 
 from woodpecker.bench.peers.kafka_server import kafka_jars
@@ -33,18 +34,19 @@ def wait_for(look, wanted):
     assert found == wanted
 
 
-def create_topic(address):
+def create_topic(address, store):
     """Return the partitions that each zone leads, once all lead equally many."""
     admin, led = AdminClient({"bootstrap.servers": address}), {}
     wait_for(lambda: len(admin.list_topics(timeout=TIMEOUT_S).brokers), 3)
-    admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"].result(TIMEOUT_S)
+    admin.create_topics([NewTopic("orders", PARTITIONS, 1)])["orders"].result(TIMEOUT_S)
+    run(store, *DECLARE_THREE_REPLICAS)
 
     def counts():
         racks = {one.id: one.rack for one in admin.describe_cluster().result(TIMEOUT_S).nodes}
         partitions = admin.list_topics("orders", TIMEOUT_S).topics["orders"].partitions.values()
         for zone in ZONES:
             led[zone] = sorted(one.id for one in partitions if racks.get(one.leader) == zone)
-        return [len(one) for one in led.values()], {len(one.isrs) for one in partitions}
+        return [len(one) for one in led.values()], {len(one.replicas) for one in partitions}
 
     wait_for(counts, ([4, 4, 4], {3}))
     return led
@@ -57,7 +59,7 @@ async def three_zones(tmp_path_factory):
         member.argv = [*member.argv, "--zone", zone]
     try:
         address = ",".join(await start_for_kafka(cluster))
-        yield address, await asyncio.to_thread(create_topic, address)
+        yield address, await asyncio.to_thread(create_topic, address, cluster.store)
     finally:
         await asyncio.gather(*(member.stop() for member in cluster.members))
 

@@ -52,8 +52,8 @@ class BrokerSettings:
         cluster_id: The cluster id of a new store, or "" for a random one.
         first_id: The id of the first broker of a store.
         ignores_denials: Whether a DENY would have no effect, because all users are super users.
-        is_for_tests: Whether this is the test broker. Like Kafka, it refuses every unknown topic
-            setting and a replication factor of 0, and accepts a PLAIN login without TLS.
+        is_for_tests: Whether this is the test broker. Like Kafka, it refuses a replication factor
+            of 0, and accepts a PLAIN login without TLS.
     """
 
     auto_create: bool = True

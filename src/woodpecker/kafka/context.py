@@ -116,6 +116,7 @@ class RequestContext:
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``wait_for_leaders`` waits for missing leaders right after the start, and returns whether it did.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
+    ``has_one_disk`` returns whether a topic with this mode, or "" for none, is in mode file.
     ``identified`` caches the topics that Produce and Fetch have named by id, for all connections.
     """
 
@@ -139,6 +140,7 @@ class RequestContext:
     since_departure_ms: Callable[[], float] = lambda: math.inf
     wait_for_leaders: Callable[[Iterable[str]], Awaitable[bool]] = _no_wait
     has_stepped_aside: Callable[[], bool] = lambda: False
+    has_one_disk: Callable[[str], bool] = lambda _: False
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     scheduler: Scheduler = field(default_factory=Scheduler)
     limit_log: LimitLog = field(default_factory=LimitLog)

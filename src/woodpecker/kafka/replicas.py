@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import cycle, islice
 
-from woodpecker.kafka.context import BrokerAddress
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.context import BrokerAddress, RequestContext
+from woodpecker.kafka.ports import KafkaRefusal, Topic
+from woodpecker.kafka.topic_settings import MIN_IN_SYNC
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import NewTopic
+from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
 
 # This is no topic setting, because tools remove the settings that they have not declared.
@@ -54,6 +56,29 @@ def declared_factor(topic: NewTopic, *, is_strict: bool) -> int:
         raise KafkaRefusal(Error.INVALID_REPLICA_ASSIGNMENT, text)
     check_replicas([one.broker_ids for one in assigned], len(assigned))
     return bounded(listed)
+
+
+def own_mode(topic: Topic) -> str:
+    """Return the mode that a topic has chosen, or "" if it follows the cluster."""
+    return topic.settings[MODE].strip().lower() if MODE in topic.active else ""
+
+
+def check_copies(
+    context: RequestContext, mode: str, factor: int = 1, min_in_sync: str | None = None
+) -> None:
+    """Refuse to promise several copies of a topic that lies on one disk. Raises: KafkaRefusal."""
+    if factor > 1:
+        code, asked = Error.INVALID_REPLICATION_FACTOR, f"a replication factor of {factor}"
+    elif min_in_sync is not None and int(min_in_sync) > 1:
+        code, asked = Error.INVALID_CONFIG, f"{MIN_IN_SYNC}={int(min_in_sync)}"
+    else:
+        return
+    if context.has_one_disk(mode):
+        text = (
+            f"{asked} is refused, because mode file keeps new messages on one disk: give 1, or use "
+            "mode object on a bucket or mode quorum, which survive the loss of a disk"
+        )
+        raise KafkaRefusal(code, text)
 
 
 def check_replicas(replicas: Sequence[Sequence[int]], count: int) -> None:

@@ -47,6 +47,9 @@ MAX_BYTES = "max.message.bytes"
 TIME_TYPE = "message.timestamp.type"
 AFTER_MS = "message.timestamp.after.max.ms"
 BEFORE_MS = "message.timestamp.before.max.ms"
+# Kafka 3.6 replaced this with one limit for each direction.
+TIME_DIFFERENCE = "message.timestamp.difference.max.ms"
+MIN_IN_SYNC = "min.insync.replicas"
 OWN_LOG = "woodpecker.own.log"
 # Release 81fc9c8 stored these and ignored them, so they apply only once they are set again.
 BATCH_SETTINGS = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
@@ -65,7 +68,7 @@ class Effect(StrEnum):
 
     APPLIED = "applied"
     HARMLESS = "harmless"  # it tunes Kafka's brokers in a way that clients cannot observe
-    NOT_ENFORCED = "not enforced"  # it is stored, and the operator is warned
+    REFUSED = "refused"  # only an older version can have stored it, without an effect
 
 
 class Type(IntEnum):
@@ -119,7 +122,7 @@ def _is_ratio(value: str) -> bool:
         return False
 
 
-_APPLIED, _HARMLESS, _NOT_ENFORCED = Effect
+_APPLIED, _HARMLESS, _REFUSED = Effect
 _CODECS = ("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd")
 
 # The harmless settings show the defaults of Kafka 4, because tools expect to find them.
@@ -138,12 +141,12 @@ SETTINGS = {
     MAX_LAG: Setting(_APPLIED, Type.LONG, str(LONG_MAX), least=1),
     MIN_LAG: Setting(_APPLIED, Type.LONG, "0"),
     DIRTY_RATIO: Setting(_APPLIED, Type.DOUBLE, "0.5"),
-    "message.timestamp.difference.max.ms": Setting(_NOT_ENFORCED, Type.LONG),
+    TIME_DIFFERENCE: Setting(_REFUSED, Type.LONG),
     "compression.type": Setting(_HARMLESS, Type.STRING, "producer", words=_CODECS),
     "compression.gzip.level": Setting(_HARMLESS, Type.INT, "-1", least=-1),
     "compression.lz4.level": Setting(_HARMLESS, Type.INT, "9"),
     "compression.zstd.level": Setting(_HARMLESS, Type.INT, "3", least=-131_072),
-    "min.insync.replicas": Setting(_HARMLESS, Type.INT, "1"),
+    MIN_IN_SYNC: Setting(_HARMLESS, Type.INT, "1"),
     "unclean.leader.election.enable": Setting(_HARMLESS, Type.BOOLEAN, "false"),
     "leader.replication.throttled.replicas": Setting(_HARMLESS, Type.LIST, ""),
     "follower.replication.throttled.replicas": Setting(_HARMLESS, Type.LIST, ""),
@@ -170,16 +173,14 @@ def check(
     given: Mapping[str, str | None],
     stored: Mapping[str, str] | None = None,
     *,
-    is_strict: bool = False,
     level: int = LEVEL,
 ) -> None:
-    """Reject a setting whose intended effect would be lost. Others get at most a caveat.
+    """Refuse an unknown setting or an invalid value, as Kafka does.
 
     Args:
         given: The new values. None deletes a setting.
         stored: The topic's settings, if it exists. Values equal to these always pass, because tools
             send them back unchanged.
-        is_strict: Whether to refuse every unknown name and invalid value, as Kafka does.
         level: The store's feature level.
 
     Raises:
@@ -188,7 +189,7 @@ def check(
     for name, value in given.items():
         if value is None or (stored is not None and stored.get(name) == value):
             continue
-        problem = _problem(name, value, is_strict=is_strict)
+        problem = _problem(name, value)
         if not problem and name in (OWN_LOG, MODE) and stored is not None:
             problem = ONLY_AT_CREATION
         if name == POLICY and not value.strip() and level < EMPTY_POLICY:
@@ -201,17 +202,23 @@ def check(
         raise KafkaRefusal(Error.INVALID_CONFIG, problem)
 
 
-def _problem(name: str, value: str, *, is_strict: bool) -> str:
+def _problem(name: str, value: str) -> str:
     setting = SETTINGS.get(name)
-    if setting is not None:
-        expected = (is_strict or setting.effect is not Effect.HARMLESS) and setting.expected(value)
-        return f"is invalid: give {expected}" if expected else ""
-    # Other brokers have settings of their own, so only a near miss of one that matters is refused.
-    names = [known for known, one in SETTINGS.items() if one.effect is not Effect.HARMLESS]
-    meant = get_close_matches(name.lower()[:100], names, 1, TYPO_SIMILARITY)
-    if meant:
-        return f"is not a setting of topics; did you mean {meant[0]}?"
-    return f"is refused. Unknown topic config name: {name[:200]}" if is_strict else ""
+    if setting is None:
+        meant = get_close_matches(name.lower()[:100], SETTINGS, 1, TYPO_SIMILARITY)
+        advice = f"; did you mean {meant[0]}?" if meant else "; leave it out"
+        # Tools look for Kafka's words.
+        return f"is refused. Unknown topic config name: {name[:200]}{advice}"
+    if expected := setting.expected(value):
+        return f"is invalid: give {expected}"
+    return _replaced(name, value)
+
+
+def _replaced(name: str, value: str) -> str:
+    """Refuse a limit that would not be enforced. Tools send Kafka's default, which is none."""
+    if name != TIME_DIFFERENCE or int(value) == LONG_MAX:
+        return ""
+    return f"is replaced by {BEFORE_MS} and {AFTER_MS}"
 
 
 def caveats(settings: Mapping[str, str], active: Collection[str]) -> dict[str, str]:
@@ -238,7 +245,7 @@ def _caveat(name: str, value: str, *, is_active: bool) -> str:
         return f"batches are limited to {BATCH_MAX_BYTES} bytes"
     if name == MAX_LAG and int(value) < LEAST_LAG_MS:
         return f"the least lag is {LEAST_LAG_MS} ms, which applies instead"
-    return "this is not implemented yet" if setting.effect is Effect.NOT_ENFORCED else ""
+    return f"it {problem}" if (problem := _replaced(name, value)) else ""
 
 
 def caveats_of(channel: Channel | VchannelRecord) -> dict[str, str]:

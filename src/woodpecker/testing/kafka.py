@@ -153,8 +153,7 @@ class KafkaBroker:
         _check_name(name)
         if partitions is not None and (type(partitions) is not int or partitions < 1):
             raise InvalidRequest(f"partitions={partitions!r}: give a number of 1 or more")
-        if problem := self._call("create_topic", name, partitions, _as_texts(config)):
-            _log.warning("topic %r was created, but in Kafka, %s", name, problem)
+        self._call("create_topic", name, partitions, _as_texts(config))
 
     def records(
         self, topic: str, *, at_least: int = 0, timeout_s: float = 10.0

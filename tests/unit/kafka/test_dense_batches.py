@@ -28,7 +28,7 @@ from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
 import woodpecker as wp
-from woodpecker.codec.kafka_records import OpenBatch
+from woodpecker.codec.kafka_records import QUICK_RECORDS, OpenBatch
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
@@ -108,7 +108,8 @@ async def test_every_reader_unpacks_in_steps(shape, name):
 )
 @on_virtual_time
 async def test_a_dense_batch_is_accepted_in_steps(settings):
-    data = dense(5_000)
+    # Without these settings, fewer records take one short step.
+    data = dense(5_000 if settings else QUICK_RECORDS + 1)
     async with a_service() as service:
         client = service.connect()
         await client.create("t", settings)

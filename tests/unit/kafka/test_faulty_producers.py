@@ -99,8 +99,7 @@ async def test_a_faulty_batch_is_found_behind_more_records_than_one_turn_checks(
         request = produce_request("t", sound)
         [topic], expected = request.topic_data, [0, 0, 0, Error.INVALID_RECORD, 0]
         topic.partition_data = [
-            ProducePartition(index=at, records=one)
-            for at, one in enumerate(batches)
+            ProducePartition(index=at, records=one) for at, one in enumerate(batches)
         ]
         # Only the second request finds its partitions open, and can begin without a wait.
         for _ in range(2):

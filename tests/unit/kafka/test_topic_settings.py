@@ -41,6 +41,9 @@ async def errors(client, data):
         ("message.timestamp.type", "Now", "LogAppendTime"),
         ("min.cleanable.dirty.ratio", "nan", "0 to 1"),
         ("woodpecker.own.log", "yes", "true"),
+        ("confluent.value.schema.validation", "true", "Unknown topic config name"),
+        ("min.insync.replicas", "many", "number"),
+        ("message.timestamp.difference.max.ms", "1000", "message.timestamp.before.max.ms"),
     ],
     ids=lambda value: value[:20],
 )
@@ -61,22 +64,22 @@ async def test_a_setting_that_cannot_mean_what_was_intended_is_refused(name, val
 
 
 @on_virtual_time
-async def test_what_is_accepted_but_not_enforced_is_logged_and_shown_so(caplog):
-    ignored = {
+async def test_what_an_older_version_stored_without_enforcing_it_is_shown_so(caplog):
+    stored = {
         "message.timestamp.difference.max.ms": "1000",
-        "max.message.bytes": "100000000",
         "confluent.value.schema.validation": "true",
         "min.insync.replicas": "many",
     }
-    fine = {"segment.bytes": "1048576", "retention.ms": " 5000", "compression.type": "zstd"}
+    given = {"max.message.bytes": "100000000", "retention.ms": " 5000", "compression.type": "zstd"}
     async with a_service() as service:
         client = service.connect()
-        assert not (await client.create("t", ignored | fine)).error_code
-        assert await client.settings("t") == ignored | fine
-        assert await caveats(client) == set(ignored)
-        assert {name for name in ignored | fine if name in caplog.text} == set(ignored)
-        await client.alter("t", {"max.message.bytes": "1000"})
-        assert await caveats(client) == set(ignored) - {"max.message.bytes"}
+        assert not (await client.create("t", given)).error_code
+        assert {name for name in given if name in caplog.text} == {"max.message.bytes"}
+        await service.store_attributes("t", stored)
+        assert await client.settings("t") == stored | given
+        assert await caveats(client) == {*stored, "max.message.bytes"}
+        assert not (await client.alter("t", stored | {"max.message.bytes": "1000"})).error_code
+        assert await caveats(client) == set(stored)
 
 
 @on_virtual_time

@@ -21,7 +21,8 @@ from woodpecker.kafka.described_settings import (
     described_topic,
 )
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.topic_settings import SETTINGS, Type, check
+from woodpecker.kafka.replicas import check_copies, own_mode
+from woodpecker.kafka.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
@@ -163,12 +164,10 @@ async def _configure(
         raise _unsupported(context, resource.resource_type)
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
-    check(
-        changes,
-        topic.settings,
-        is_strict=context.settings.is_for_tests,
-        level=await context.feature_level(),
-    )
+    check(changes, topic.settings, level=await context.feature_level())
+    # Tools send the stored values back unchanged.
+    if changes.get(MIN_IN_SYNC) != topic.settings.get(MIN_IN_SYNC):
+        check_copies(context, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))
     if MODE in topic.active and changes.get(MODE, "") is None:
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{MODE} {ONLY_AT_CREATION}, and not removed")
     if not validate_only:

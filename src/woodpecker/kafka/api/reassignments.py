@@ -12,7 +12,7 @@ from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.topics import TOPICS_AT_ONCE
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.replicas import MAX_FACTOR, Placement
+from woodpecker.kafka.replicas import MAX_FACTOR, Placement, check_copies, own_mode
 from woodpecker.kafka.wire.cluster_api import TopicPartitions
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.replicas_api import (
@@ -69,6 +69,7 @@ async def alter(
         try:
             factor = _new_factor(topic, asked.partitions, placement, may_change=may_change)
             if factor is not None:
+                check_copies(context, own_mode(topic), factor)
                 await context.admin.set_replication_factor(topic.name, factor)
                 note(context, "change topic", topic.name)
         except KafkaRefusal as refused:

@@ -19,7 +19,13 @@ from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.described_settings import described_topic
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
-from woodpecker.kafka.replicas import Placement, check_replicas, declared_factor
+from woodpecker.kafka.replicas import (
+    Placement,
+    check_copies,
+    check_replicas,
+    declared_factor,
+    own_mode,
+)
 from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
@@ -246,14 +252,14 @@ async def _made(context: RequestContext, name: str, show: _Show) -> MetadataTopi
 
 
 def _shown(context: RequestContext, placement: Placement, topic: Topic) -> MetadataTopicResponse:
-    return _with_partitions(context, topic, _partitions(topic, placement))
+    return _with_partitions(context, topic, _partitions(topic, placement, _in_sync(context, topic)))
 
 
 def _encoded(context: RequestContext, placement: Placement, topic: Topic) -> MetadataTopicResponse:
     """Return what ``_shown`` does, with the partitions encoded for the present request."""
-    describe = partial(_partitions, topic, placement)
-    version = context.session.version
-    encoded: Any = context.encoded_topics.partitions(topic, version, placement.key, describe)
+    in_sync, version = _in_sync(context, topic), context.session.version
+    describe, key = partial(_partitions, topic, placement, in_sync), (placement.key, in_sync)
+    encoded: Any = context.encoded_topics.partitions(topic, version, key, describe)
     return _with_partitions(context, topic, encoded)
 
 
@@ -264,7 +270,13 @@ def _with_partitions(
     return MetadataTopicResponse(name=topic.name, topic_id=identity, partitions=partitions)
 
 
-def _partitions(topic: Topic, placement: Placement) -> list[MetadataPartition]:
+def _in_sync(context: RequestContext, topic: Topic) -> int:
+    """Return how many replicas are in sync. A mirror or a change of mode can leave one of three."""
+    factor = topic.replication_factor
+    return 1 if factor > 1 and context.has_one_disk(own_mode(topic)) else factor
+
+
+def _partitions(topic: Topic, placement: Placement, in_sync: int) -> list[MetadataPartition]:
     partitions = []
     for partition in topic.partitions:
         leader = placement.numbers.get(partition.leader, -1)
@@ -276,7 +288,7 @@ def _partitions(topic: Topic, placement: Placement) -> list[MetadataPartition]:
                 leader_id=leader,
                 leader_epoch=partition.leader_epoch,
                 replica_nodes=replicas,
-                isr_nodes=() if leader < 0 else replicas,
+                isr_nodes=() if leader < 0 else replicas[:in_sync],
             )
         )
     return partitions
@@ -288,7 +300,7 @@ def _partitions(topic: Topic, placement: Placement) -> list[MetadataPartition]:
 async def create_topics(
     context: RequestContext, request: CreateTopicsRequest
 ) -> CreateTopicsResponse:
-    """Create topics. The replication factor may exceed the brokers, because the store replicates."""
+    """Create topics. The replication factor may exceed the brokers if the store replicates."""
     named = Counter(topic.name for topic in request.topics)
     dry_run = DryRun(context) if request.validate_only else None
 
@@ -333,17 +345,21 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     if any(one.name == POLICY and one.value is None for one in topic.configs):
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{POLICY} is null: give a value, or leave it out")
     settings = {one.name: one.value or "" for one in topic.configs}
-    topic_settings.check(
-        settings, is_strict=context.settings.is_for_tests, level=await context.feature_level()
-    )
+    topic_settings.check(settings, level=await context.feature_level())
     factor = declared_factor(topic, is_strict=context.settings.is_for_tests)
+    mode = settings.get(MODE, "").strip().lower()
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
+    try:
+        check_copies(context, mode, factor, settings.get(topic_settings.MIN_IN_SYNC))
+    except KafkaRefusal as refused:
+        # An application that creates its topics at every start must still learn that they exist.
+        check(context, Action.CREATE, topic.name)
+        raise (there if await all_topics(context).find([topic.name]) else refused) from None
     if dry_run is not None:
         check(context, Action.CREATE, topic.name)
         if await all_topics(context).find([topic.name]):
             raise there
-        mode = settings.get(MODE, "").strip().lower()
         if mode and (problem := await context.admin.mode_problem(mode)):
             raise KafkaRefusal(Error.INVALID_REQUEST, problem)
         await dry_run.admit(topic.name, count)

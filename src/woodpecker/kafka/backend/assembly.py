@@ -6,6 +6,8 @@ import functools
 import math
 from contextlib import AsyncExitStack
 
+from woodpecker.client.space import LogSpace
+from woodpecker.core.manifest import Kind
 from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.brokers import FRESH_MS
 from woodpecker.kafka.backend.groups import LedGroups
@@ -68,8 +70,18 @@ def start_backend(
         since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,
         wait_for_leaders=FirstLeaders(env.routing, env.runtime, node.node, node.incarnation).wait,
         has_stepped_aside=_SteppingAside(node),
+        has_one_disk=functools.partial(_has_one_disk, node),
         settings=settings,
     )
+
+
+def _has_one_disk(node: StreamingNode, mode: str) -> bool:
+    """The logs without a pin show the cluster's mode, which can change, without a request."""
+    if mode:
+        return mode == Kind.FILE
+    leaders = (owner.serving for owner in node.owners.values() if not owner.pin)
+    leader = next(filter(None, leaders), None)
+    return leader is not None and LogSpace(leader.writer).kind is Kind.FILE
 
 
 class _SteppingAside:

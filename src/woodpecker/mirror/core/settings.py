@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
+from woodpecker.kafka.topic_settings import (
+    AFTER_MS,
+    BEFORE_MS,
+    OWN_LOG,
+    SETTINGS,
+    TIME_DIFFERENCE,
+    Effect,
+    caveats,
+)
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import MODE
@@ -22,8 +30,6 @@ from woodpecker.streaming.core.channels.topic_policy import (
 )
 
 OF_TOPIC = 1  # the source of a value that was set on the topic itself
-# Kafka 3.6 replaced this with one limit for each direction.
-TIME_DIFFERENCE = "message.timestamp.difference.max.ms"
 # Kafka writes "no limit" as the largest number for these, and Redpanda may write it as -1.
 LIMITS = (DELETE_RETENTION, MAX_LAG, AFTER_MS, BEFORE_MS, TIME_DIFFERENCE)
 
@@ -63,10 +69,11 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
             overrides = {POLICY: "delete", RETENTION: "-1", RETENTION_BYTES: "-1"}
         elif not (is_own or known.effect is Effect.APPLIED or one.name == TIME_DIFFERENCE):
             continue
-        elif not is_own and (expected := known.expected(value)):
-            notes.append(
-                f"the inherited {one.name}={value} is not copied, because it should be {expected}"
-            )
+        elif (not is_own or known.effect is Effect.HARMLESS) and (
+            expected := known.expected(value)
+        ):
+            what = one.name if is_own else f"the inherited {one.name}"
+            notes.append(f"{what}={value} is not copied, because it should be {expected}")
         elif one.name == TIME_DIFFERENCE:
             fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), value)
         else:

@@ -148,8 +148,8 @@ class Broker:
 
     async def create_topic(
         self, name: str, partitions: int | None, settings: Mapping[str, str]
-    ) -> str:
-        """Create a topic as the server would. Return why Kafka would refuse it, or ""."""
+    ) -> None:
+        """Create a topic as the server would."""
         if not is_name(name):
             raise InvalidRequest(f"{name!r}: {NAME_RULE}")
         async with self._turn():
@@ -159,11 +159,6 @@ class Broker:
                     raise AlreadyExists(f"topic {name!r} exists already: choose another name")
                 count = partitions or self._options.settings.partitions
                 await self._context.topics.create(name, count, settings)
-        try:
-            topic_settings.check(settings, is_strict=True)
-        except KafkaRefusal as refusal:
-            return str(refusal)
-        return ""
 
     async def records(
         self, topic: str, at_least: int, timeout_s: float, is_abandoned: Callable[[], bool]
