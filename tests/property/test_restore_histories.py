@@ -168,16 +168,20 @@ class History:
         """Do what ``woodpecker restore`` does, and judge the outcome."""
         self.caplog.clear()
         wanted, here = parts.Parts(**{f"{kind}s": {new: old}}), self.here
+        births = {one[kind, old][0] for one in self.saved.values() if (kind, old) in one}
         try:
             chosen, source = await choosing.backup_with(here.place(), backup, here.store, wanted)
         except wp.NotFound:
             assert (kind, old) not in self.saved[backup or [*self.saved][-1]], self.steps
             return
-        born, content = self.saved[chosen.name][kind, old]
-        births = {one[kind, old][0] for one in self.saved.values() if (kind, old) in one}
-        if backup is None and births != {born}:
-            assert f"another {kind} of this name" in self.caplog.text, self.steps
+        except wp.InvalidRequest as error:
+            if backup is not None or len(births) < 2 or "created again" not in str(error):
+                raise
             self.outcomes[kind, "namesake"] += 1
+            await self.command(kind, old, new, [*self.saved][-1])
+            return
+        born, content = self.saved[chosen.name][kind, old]
+        assert backup is not None or births == {born}, self.steps
         result = await self.attempt(kind, f"{old}={new}", source)
         if isinstance(result, wp.AlreadyExists):
             assert f"lose its {len(self.live[kind, new][1].values)} " in str(result), self.steps

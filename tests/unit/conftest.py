@@ -1,4 +1,5 @@
 import asyncio
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
@@ -6,6 +7,7 @@ import pytest
 from woodpecker.app import backup
 from woodpecker.app.backup.cutting import NoCut
 from woodpecker.app.backup.ends import plan_alone
+from woodpecker.app.backup.problems import texts_of
 
 
 @pytest.fixture
@@ -20,12 +22,22 @@ def no_threads(monkeypatch):
 
 @pytest.fixture
 def without_a_cut(monkeypatch):
-    """Have a backup use the method that remains for read-only access and for older members."""
+    """Have a backup use the method that remains for read-only access and for older members.
+
+    It does not say so, like one of the first versions, so that its other problems stand out.
+    """
+    copy = backup.copying._copy_once
+
+    async def copy_silently(*arguments):
+        made, problems = await copy(*arguments)
+        others = [one for one in problems if str(one) != made.caveat]
+        return replace(made, caveat="", lacks=texts_of(others)), others
 
     async def refuse(*_):
         raise NoCut("a test says so", is_final=True)
 
     monkeypatch.setattr("woodpecker.app.backup.planning.find_cut", refuse)
+    monkeypatch.setattr(backup.copying, "_copy_once", copy_silently)
 
 
 @pytest.fixture

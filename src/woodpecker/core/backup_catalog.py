@@ -45,7 +45,7 @@ class Verdict(StrEnum):
     GOOD = "good"
     # Versions up to 0.2.0 did not check archives and snapshots, or notice what they had missed.
     UNCHECKED = "unchecked"
-    INCOMPLETE = "incomplete"  # it has lacked something from the start
+    INCOMPLETE = "incomplete"  # it has lacked something from the start, or is not one moment
     DAMAGED = "damaged"  # the place has lost something of it
 
     @property
@@ -87,6 +87,11 @@ class Finished:
         """Tells its store from all others. A copy of a store has the same id."""
         return self.store_id, self.source, self.history
 
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether it lacks something or is not one moment, which ``lacks`` omitted up to 0.6.0."""
+        return bool(self.lacks or self.caveat)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Running:
@@ -116,7 +121,7 @@ def verdict_of(backup: Finished, damaged: Container[str]) -> Verdict:
     """Judge a backup, given the names of those that need an object that is known to be damaged."""
     if backup.name in damaged:
         return Verdict.DAMAGED
-    if backup.lacks:
+    if backup.is_incomplete:
         return Verdict.INCOMPLETE
     return Verdict.GOOD if backup.is_checked else Verdict.UNCHECKED
 
@@ -130,7 +135,7 @@ def last_of_other_stores(
     backups: Iterable[Finished], store: tuple[str, str, str]
 ) -> list[Finished]:
     """Return each other store's last complete backup, or else its last one. The oldest comes first."""
-    last = {one.store: one for one in sorted(backups, key=lambda one: not one.lacks)}
+    last = {one.store: one for one in sorted(backups, key=lambda one: not one.is_incomplete)}
     last.pop(store, None)
     return sorted(last.values(), key=lambda one: number_of(one.name))
 

@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import woodpecker as wp
 from woodpecker.app.backup import back_up, cutting
+from woodpecker.app.backup.index import INDEX, read_index
 from woodpecker.streaming import Standalone
 from woodpecker.testing.internal.rig import checker
 from woodpecker.testing.internal.rig.history import Rows
@@ -21,11 +22,12 @@ class Backup:
     def __init__(self, run, cluster, load, name):
         self._run, self._cluster, self._load = run, cluster, load
         self.path = run.directory / name
+        self._caveat = ""
         kinds = "sent", "committed", "trimmed"
         self._promises = [row for row in load.history.in_order() if row[0] in kinds]
 
     async def take_amid_writes(self):
-        """Let the clients write between the two looks at the logs, and return the backup's warning.
+        """Let the clients write between the two looks at the logs, and return the backup's caveat.
 
         If the logs happened to stand still, a backup would need no help from the members [C223].
         """
@@ -39,7 +41,16 @@ class Backup:
             async with wp.connect(
                 cluster.store, metadata=cluster.metadata, background=False
             ) as logs:
-                return (await back_up(logs, self.path, lambda *_: None)).caveat
+                try:
+                    await back_up(logs, self.path, lambda *_: None)
+                except wp.Unavailable:
+                    if not (self.path / INDEX).exists():
+                        raise
+                    made = read_index(self.path / INDEX).backup
+                    if made.lacks != (made.caveat,):
+                        raise
+                    self._caveat = made.caveat
+        return self._caveat
 
     async def check(self):
         """Restore it. It keeps those promises, and has each writer's messages without a gap."""
@@ -58,7 +69,8 @@ class Backup:
 
     async def _restore(self):
         store, found = f"file://{self.path}.restored", defaultdict(list)
-        await self._cluster.command("restore", self.path, store=store)
+        flags = ["--accept-loss"] if self._caveat else []
+        await self._cluster.command("restore", self.path, *flags, store=store)
         async with (
             wp.connect(store) as logs,
             Standalone(logs) as service,

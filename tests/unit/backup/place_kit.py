@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 
 from woodpecker.app import backup, client
 from woodpecker.app.backup import place as places
+from woodpecker.app.backup.restoring import Choices, restore_all
+from woodpecker.app.backup.sources import open_backup
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.faulty import Faults, FaultyObjectStore
@@ -87,10 +89,11 @@ class Site:
         return made
 
     @asynccontextmanager
-    async def restored(self, name=None):
+    async def restored(self, name=None, *, accepts_loss=False):
         place = self.place()
         async with client.connect("memory://", runtime=self.runtime, background=False) as store:
-            await backup.restore_from(store, place, await place.find(name), ignore)
+            source = await open_backup(place, await place.find(name))
+            await restore_all(store, source, ignore, Choices(accepts_loss=accepts_loss))
             yield store
 
     async def names(self):

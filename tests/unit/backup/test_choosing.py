@@ -36,7 +36,7 @@ async def test_a_store_gets_its_own_backups_in_a_place_that_it_shares():
 
 
 @on_virtual_time
-async def test_the_last_backup_with_a_deleted_log_or_a_namesake_is_named(caplog):
+async def test_the_last_backup_with_a_deleted_log_or_a_namesake_is_named():
     async with site() as here:
         for name in ("gone", "a", "b", "same"):
             await here.append(name, 1)
@@ -47,9 +47,10 @@ async def test_the_last_backup_with_a_deleted_log_or_a_namesake_is_named(caplog)
             await here.append(name, 1)
             names.append((await here.back_up()).name)
         assert await chosen_for(here, "a", "b", "same", name=names[3]) == names[3]
-        assert not caplog.text
-        assert await chosen_for(here, "a", "b", "same") == names[3]
-        assert re.findall(r"log '(\w+)'.*--name ([\w-]+)", caplog.text) == [
+        assert await chosen_for(here, "same") == names[3]
+        with pytest.raises(wp.InvalidRequest, match=f"newest with --name {names[3]}$") as raised:
+            await chosen_for(here, "a", "b", "same")
+        assert re.findall(r"log '(\w+)'.*?--name ([\w-]+)", str(raised.value)) == [
             ("b", names[2]),
             ("a", names[1]),
         ]

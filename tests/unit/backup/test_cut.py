@@ -8,12 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 from tests.unit.backup.kit import Address, back_up, read, restored, send
+from tests.unit.backup.place_kit import ignore
 from tests.unit.backup.test_live_backup import during
 from tests.unit.kafka.service_kit import a_store, service_on
 
 import woodpecker as wp
+from woodpecker.app import backup
 from woodpecker.app.backup import cutting
+from woodpecker.app.backup.parts import Parts, restore_parts
 from woodpecker.app.backup.planning import planning
+from woodpecker.app.backup.restoring import Choices
+from woodpecker.app.backup.sources import open_directory
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import CUT
 from woodpecker.streaming.coordinator.cutting import Cuts
@@ -171,6 +176,27 @@ async def test_a_read_only_backup_of_a_busy_service_says_what_it_cannot_promise(
         monkeypatch.undo()
     assert "may not write to the store" in caveat
     assert "a finished job without its result" in caveat
+
+
+@on_virtual_time
+async def test_such_a_backup_fails_and_restores_a_channel_only_if_that_is_accepted(
+    monkeypatch, tmp_path
+):
+    async def bring_back(**choices):
+        source, parts = await open_directory(tmp_path), Parts(channels={"copy": "even"})
+        members = service.client.environment
+        await restore_parts(service.store, members, source, parts, ignore, Choices(**choices))
+
+    async with busy(monkeypatch) as service:
+        env = replace(service.store.environment, read_only=True)
+        monkeypatch.setattr(type(service.store), "environment", env)
+        with pytest.raises(wp.Unavailable, match=r"is incomplete: .* write access"):
+            await backup.back_up(service.store, tmp_path, ignore)
+        monkeypatch.setattr(type(service.store), "environment", replace(env, read_only=False))
+        with pytest.raises(wp.Corrupt, match=r"not one moment.*--accept-loss"):
+            await bring_back()
+        await bring_back(accepts_loss=True)
+        assert await read(await service.client.open_channel("copy"))
 
 
 @pytest.mark.parametrize("old", ["member", "coordinator"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
@@ -23,6 +23,7 @@ from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.app.client import connect_through
 from woodpecker.client import export, export_output, large_objects
 from woodpecker.codec import backup_place
+from woodpecker.errors import Unavailable
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import standalone
@@ -255,12 +256,14 @@ async def test_a_backup_is_whole_although_its_objects_are_joined_away(read_only,
             objects, "s3://bucket/wal", runtime=here.runtime, background=False, observer=SILENT
         ) as store:
             object.__setattr__(store.environment, "read_only", read_only)
-            await backup.back_up_to(store, here.place(), ignore)
+            with pytest.raises(Unavailable, match="overtook") if read_only else nullcontext():
+                await backup.back_up_to(store, here.place(), ignore)
         assert (await archive_of(service, "t"))[2][0].messages > COUNT
         # Without a hold, the log is copied again up to a later end, but no object is sent twice.
         assert sum(one.data == lasting for one in here.bucket.objects.values()) == 1
         expected = await everything(service.native, "t") if read_only else before
-        async with here.restored() as store, service_on(store) as copy:
+        (name,) = await here.names()
+        async with here.restored(name, accepts_loss=read_only) as store, service_on(store) as copy:
             assert await everything(copy.native, "t") == expected
 
 

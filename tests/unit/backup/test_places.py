@@ -11,7 +11,6 @@ from tests.unit.backup.place_kit import entries_of, ignore, site
 
 import woodpecker as wp
 from woodpecker.app import backup, client
-from woodpecker.app.backup import planning
 from woodpecker.app.backup.index import Backup, encode_index
 from woodpecker.app.backup.records import encoded
 from woodpecker.client.sealing import seal_log
@@ -289,7 +288,7 @@ async def test_the_store_records_its_last_backup_and_a_restored_one_has_none(tmp
 
 
 @on_virtual_time
-async def test_both_kinds_keep_their_caveat_and_report_their_progress(tmp_path, monkeypatch):
+async def test_both_kinds_report_their_progress(tmp_path):
     class Meter:
         total = done = 0
 
@@ -299,12 +298,6 @@ async def test_both_kinds_keep_their_caveat_and_report_their_progress(tmp_path, 
         def advance(self, count_bytes):
             self.done += count_bytes
 
-    async def records(plan):
-        plan.caveat = "It may be inexact."
-        return await plain(plan)
-
-    plain = planning.Plan.records
-    monkeypatch.setattr(planning.Plan, "records", records)
     meters = [Meter() for _ in range(5)]
     async with site() as here:
         log = await here.append("log", 10, 30_000)
@@ -312,10 +305,8 @@ async def test_both_kinds_keep_their_caveat_and_report_their_progress(tmp_path, 
         await backup.back_up(here.store, tmp_path, ignore, meter=meters[0])
         await here.back_up(meter=meters[1])
         made = await here.back_up(meter=meters[2])
-        assert (await here.place().find(None)).caveat == "It may be inexact."
         async with client.connect("memory://", runtime=here.runtime) as copy:
-            found = await backup.restore(copy, tmp_path, ignore, meter=meters[3])
-            assert found.caveat == "It may be inexact."
+            await backup.restore(copy, tmp_path, ignore, meter=meters[3])
         async with client.connect("memory://", runtime=here.runtime) as copy:
             await backup.restore_from(copy, here.place(), made, ignore, meter=meters[4])
     for meter in meters:

@@ -1,6 +1,7 @@
 """A backup copies all that it can, and is good only if it lacks nothing [C244]."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -254,8 +255,15 @@ async def test_the_logs_end_at_a_cut_that_can_be_read_or_the_backup_says_why_not
     monkeypatch.setattr(planning, "find_cut", find_cut)
     async with with_records() as (here, _):
         before(monkeypatch, copying._Copier, "copy", write_more)
-        made = await here.back_up()
+        with (
+            pytest.raises(wp.Unavailable, match=f"incomplete.*{caveat}")
+            if caveat
+            else nullcontext()
+        ):
+            await here.back_up()
+        (made,) = (await here.place().newest()).catalog.finished
         index, ranges = await newest(here)
+        assert index.lacks == ((made.caveat,) if caveat else ())
         assert (left, ranges) == ([], {"stream.p0": (0, 2), "stream.p1": (0, end)})
         assert index.tails == {"stream.p0": 2, "stream.p1": end}
         assert caveat in made.caveat and bool(caveat) == bool(made.caveat)

@@ -108,18 +108,26 @@ def test_a_path_without_a_backup_leaves_no_store_behind(cli, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
-def test_a_caveat_is_shown_by_every_command(cli, tmp_path, monkeypatch):
+def test_a_backup_that_is_not_one_moment_fails_and_replaces_no_good_one(cli, tmp_path, monkeypatch):
     async def records(plan):
-        plan.caveat = "It may be inexact."
+        plan.caveat = "it may be inexact"
         return await plain(plan)
 
     plain, place = planning.Plan.records, (tmp_path / "place").as_uri()
+    cli.ok("backup", place)
     monkeypatch.setattr(planning.Plan, "records", records)
-    for number, where in enumerate((place, "single")):
-        for done in (cli("backup", where), Cli(f"new{number}")("restore", where)):
-            assert (done.exit_code, done.stderr) == (0, "woodpecker: warning: It may be inexact.\n")
-    assert b"It may be inexact." in Cli(None).ok("backups", "list", place)
-    assert Cli(None).json("backups", "list", place)[0]["caveat"] == "It may be inexact."
+    for words in ((place, "--keep", "1"), ("single",)):
+        done = cli("backup", *words)
+        assert done.exit_code and "is incomplete" in done.stderr and "inexact" in done.stderr
+    good, torn = Cli(None).json("backups", "list", place)
+    assert (good["verdict"], torn["verdict"]) == ("good", "incomplete")
+    assert Cli(None).ok("backups", "list", place).count(b"it may be inexact") == 1
+    done = Cli("newest")("restore", place)
+    assert done.exit_code == 0 and f"so {good['name']} is used instead" in done.stderr
+    for number, words in enumerate(((place, "--name", torn["name"]), ("single",))):
+        done = Cli(f"new{number}")("restore", *words)
+        assert done.exit_code and "it may be inexact" in done.stderr
+        assert Cli(f"new{number}")("restore", *words, "--accept-loss").exit_code == 0
 
 
 def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
@@ -263,7 +271,7 @@ def test_a_restore_names_the_last_backup_with_an_earlier_log_of_that_name(cli, t
     cli.ok("log", "delete", "log", "--force", "--yes")
     cli.ok("log", "create", "log")
     cli.ok("backup", place)
-    assert f"--name {names[1]}" in cli("restore", place, "--log", "log=copy").stderr + caplog.text
+    assert f"--name {names[1]}" in cli.fails(3, "restore", place, "--log", "log=copy")
 
 
 def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):

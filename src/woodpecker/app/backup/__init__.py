@@ -9,7 +9,8 @@ A backup:
    they pause in between (``streaming/node/pausing.py``). If both rounds agree, that is the cut.
    From then on, ``streaming/metadata/store.py`` keeps the earlier value of each record that the
    coordinator changes.
-3. Where no cut can be made, ``ends.py`` chooses ends at which every Kafka transaction is whole.
+3. Where no cut can be made, ``ends.py`` chooses ends at which every Kafka transaction is whole,
+   and the backup is incomplete.
 4. ``copying.py`` copies each log up to its end, while ``checking.py`` compares its objects with the
    service's checksums. Whatever fails is listed in the backup, which is then incomplete.
 

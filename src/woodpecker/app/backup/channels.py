@@ -184,6 +184,7 @@ class ChannelRestore:
     async def _load_sources(self) -> None:
         for pchannel in sorted({self._backup.holder(one) for one in self._partitions}):
             self._losses.check_whole(self._backup.contents, log_of(pchannel))
+        self._losses.check_moment(self._backup.contents)
         for one in self._partitions:
             self._sources.append(await self._backup.fold(self._backup.holder(one)))
             if one.vcid not in self._sources[-1].vchannels:

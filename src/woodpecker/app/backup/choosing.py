@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -14,17 +13,17 @@ from woodpecker.app.backup.succession import outline_of
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.client import Client
 from woodpecker.core.backup_catalog import Finished, number_of
-from woodpecker.errors import NotFound, WoodpeckerError
-
-_log = logging.getLogger("woodpecker.backup")
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 
 async def backup_with(
     place: BackupRepository, name: str | None, client: Client, parts: Parts
 ) -> tuple[Finished, Source]:
-    """Choose the backup, and warn if older ones have other logs or channels of these names.
+    """Choose the backup.
 
-    Raises: NotFound: it lacks a part. The error names the last backup that has them all.
+    Raises:
+        NotFound: it lacks a part. The error names the last backup that has them all.
+        InvalidRequest: no name was given, and older backups have other parts of these names.
     """
     env, finished = client.environment, (await place.newest()).catalog.finished
     here = await store_id_in(env.catalog.store), env.url
@@ -46,27 +45,31 @@ async def backup_with(
         raise
     if name is None:
         older = [one for one in related if number_of(one.name) < number_of(chosen.name)]
-        await _warn_of_namesakes(place, source, older, parts)
+        if namesakes := await _namesakes(place, source, older, parts):
+            raise InvalidRequest(
+                f"{'; '.join(namesakes)}. Choose one, or the newest with --name {chosen.name}"
+            )
     return chosen, source
 
 
-async def _warn_of_namesakes(
+async def _namesakes(
     place: BackupRepository, source: Source, older: Sequence[Finished], parts: Parts
-) -> None:
-    wanted = await _identities(place, source, parts)
+) -> list[str]:
+    """Name, for each part, the last backup that has an earlier log or channel of its name."""
+    wanted, texts = await _identities(place, source, parts), []
     for other in older:
         if not wanted:
-            return
+            break
         with suppress(WoodpeckerError):
             found = await _identities(place, await open_backup(place, other), parts)
             for (kind, name), identity in found.items():
                 if wanted.get((kind, name), identity) != identity:
                     del wanted[kind, name]
-                    _log.warning(
-                        "%s %r has been created again or restored, and older backups have another "
-                        "%s of this name. To get that one, use --name %s, the last of them",
-                        kind, name, kind, other.name,
-                    )  # fmt: skip
+                    texts.append(
+                        f"{kind} {name!r} has been created again or restored, and the last backup "
+                        f"of the earlier {kind} is --name {other.name}"
+                    )
+    return texts
 
 
 async def _identities(

@@ -10,9 +10,9 @@ Each log is held until it is copied [L33]. The copy of a pchannel's log is check
 [C45] and for the objects of the archive [C61]. A log that was split from another also needs parts
 of that one's copy [C217].
 
-[C244] A backup is good only if its store was whole, it has all that was acknowledged before it
-began, and all its data matched the store's own checksums. Any other keeps what could be copied,
-lists what it lacks, and ends with an error.
+[C244] A backup is good only if its store was whole, it is one moment of the service, it has all
+that was acknowledged before it began, and all its data matched the store's own checksums. Any other
+keeps what could be copied, lists what it lacks, and ends with an error.
 """
 
 from __future__ import annotations
@@ -182,6 +182,8 @@ async def _copy_once(
         pchannel = plan.pchannels[name]
         if missing := missing_in_ancestors(layout_of(records), pchannel, copy.borrowed, contents):
             problems.append(overtaken(log_of(pchannel), f"lacks {missing}"))
+    if plan.caveat:
+        problems.append(Unavailable(plan.caveat))
     backup = Backup(
         logs=tuple(logs),
         records=records,

@@ -25,6 +25,8 @@ from woodpecker.streaming.metadata.store import StreamRecords
 TURN_MS = 20_000  # for another backup to finish its cut
 ANSWER_MS = 45_000
 LEAVE_S = 5.0
+TRY_AGAIN = "Back up again once that has changed"
+NEEDS_WRITE_ACCESS = "Give the backup write access to the store, or stop the service first"
 # The coordinator does not write these, so it cannot keep their earlier values [C226].
 OTHERS_WRITE = (codec.ACCESS.path, codec.FEATURES.path, codec.LAYOUT.path)
 
@@ -40,8 +42,9 @@ class Cut:
 class NoCut(Exception):
     """Says why there is no cut. Unless it is final, another try may succeed."""
 
-    def __init__(self, reason: str, *, is_final: bool = False) -> None:
+    def __init__(self, reason: str, *, is_final: bool = False, advice: str = TRY_AGAIN) -> None:
         super().__init__(reason)
+        self.advice = advice
         self.is_final = is_final
 
 
@@ -92,7 +95,8 @@ def _level_of(values: Values) -> int:
 
 def _check_possible(env: Environment, values: Values) -> None:
     if env.read_only:
-        raise NoCut("the service is busy, and the backup may not write to the store", is_final=True)
+        text = "the service is busy, and the backup may not write to the store"
+        raise NoCut(text, is_final=True, advice=NEEDS_WRITE_ACCESS)
     coordinator = one_of(values, codec.COORDINATOR)
     if coordinator is None or not coordinator.holder:
         raise NoCut("the service has no coordinator")
@@ -142,7 +146,8 @@ class _Request:
                 codec.CUT, lambda found: found if found and self._is_mine(found) else wanted
             )
         except WoodpeckerError as error:
-            raise NoCut(f"the backup cannot write to the store: {error}", is_final=True) from error
+            text = f"the backup cannot write to the store: {error}"
+            raise NoCut(text, is_final=True, advice=NEEDS_WRITE_ACCESS) from error
         return await self._answer_to(wanted)
 
     async def end(self, made: CutRecord) -> CutRecord:

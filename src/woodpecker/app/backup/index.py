@@ -74,6 +74,11 @@ class Backup:
     short_logs: tuple[str, ...] = ()
     is_checked: bool = False
 
+    @property
+    def faults(self) -> tuple[str, ...]:
+        """All that keeps it from being good. Up to 0.6.0, ``lacks`` did not repeat the caveat."""
+        return tuple(dict.fromkeys(filter(None, (*self.lacks, self.caveat))))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:

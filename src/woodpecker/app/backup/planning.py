@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from woodpecker.app.backup.cutting import Cut, NoCut, find_cut
+from woodpecker.app.backup.cutting import NEEDS_WRITE_ACCESS, Cut, NoCut, find_cut
 from woodpecker.app.backup.ends import TAILS_AT_ONCE, CopyPlan, fold_at, plan_alone, plan_together
 from woodpecker.app.backup.records import (
     Values,
@@ -46,7 +46,7 @@ CUT_TRIES = 4
 RETRY_MS = 1_000
 CAVEAT = (
     "this backup is not one moment of the service, because {}. It may have an effect without its "
-    "cause, such as a finished job without its result, or a broadcast in only some channels"
+    "cause, such as a finished job without its result, or a broadcast in only some channels. {}"
 )
 IN_JOURNALS = (
     "its newest entries are only in the members' journals: start the members, and back up again"
@@ -107,7 +107,7 @@ class Plan:
                 return
             except NoCut as error:
                 if error.is_final or not tries_left:
-                    self.caveat = CAVEAT.format(error)
+                    self.caveat = CAVEAT.format(error, error.advice)
                     break
             await self._env.runtime.sleep_ms(RETRY_MS)
         logs = [self._held[name][0] for name in self.copies]
@@ -214,7 +214,7 @@ class Plan:
             if fold is None or may_have_committed(fold, since_tick=since_tick):
                 return None  # A later end could include only a part of a transaction [C220].
         self.caveat = self.caveat or CAVEAT.format(
-            f"retention overtook the copy of log {log.name!r}"
+            f"retention overtook the copy of log {log.name!r}", NEEDS_WRITE_ACCESS
         )
         return later
 

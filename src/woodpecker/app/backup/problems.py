@@ -41,6 +41,11 @@ class Losses:
             problems = [Corrupt(one, where=log) for one in backup.lacks]
             self.note(f"the backup has only a part of log {log!r}", problems)
 
+    def check_moment(self, backup: Backup) -> None:
+        """Do the same if a channel may not fit the others, because the backup had no cut."""
+        if backup.caveat:
+            self.note("it may be inconsistent", [Corrupt(backup.caveat, where=self._what)])
+
 
 def texts_of(problems: Sequence[WoodpeckerError]) -> tuple[str, ...]:
     """Describe the problems, in a bounded number of lines."""

@@ -137,7 +137,7 @@ async def _restore(
     """Restore what the backup has, and return what it lacks."""
     env, backup, logs = client.environment, source.index.backup, dict[str, Log]()
     ages = AgeLimits(env.runtime.now_us(), keeps_expired=choices.keeps_expired)
-    problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in backup.lacks]
+    problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in backup.faults]
     for name in backup.logs:
         try:
             report = await restore_log(env, source, name, name, ages, meter)

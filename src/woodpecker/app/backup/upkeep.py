@@ -100,7 +100,7 @@ async def verify(
         objects=len(users),
         bytes=sum(chunk.size for chunk in users),
         damage=tuple(damage),
-        incomplete=tuple(one.name for one in listed if one.lacks),
+        incomplete=tuple(one.name for one in listed if one.is_incomplete),
         recovered=tuple(
             form.mark_key(one) for one in users if one[:2] in marks and one not in errors
         ),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from woodpecker.cli.common.output import bytes_text, counted, warn
+from woodpecker.cli.common.output import bytes_text, counted
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.session import Session, run
 from woodpecker.core.backup_catalog import Finished, verdict_of
@@ -76,12 +76,6 @@ def facts(one: Finished, damaged: Container[str]) -> dict[str, Any]:
         "verdict": str(verdict_of(one, damaged)),
         "lacks": one.lacks,
     }
-
-
-def warn_of(caveat: str) -> None:
-    """Say why a backup is not one moment of the service, if it is not."""
-    if caveat:
-        warn(f"warning: {caveat}")
 
 
 class Reports(Progress):

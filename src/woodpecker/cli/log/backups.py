@@ -25,7 +25,6 @@ from woodpecker.cli.log.backup_common import (
     facts,
     path_of,
     refuse_without_place,
-    warn_of,
     with_place,
 )
 from woodpecker.cli.log.portable import copying
@@ -76,7 +75,8 @@ def backup(
 
     The store can stay in use during the backup. A backup to a URL copies only what is new since the
     last one there. A plain path must be a new directory, and gets a complete copy.
-    A backup that lacks anything keeps the rest, says what is missing, and ends with an error.
+    A backup that lacks anything keeps the rest, says what is missing, and ends with an error. So
+    does one of a busy service without write access, which cannot find a consistent moment.
     """
     if scheme_of(directory):
         _back_up_to_place(ctx.obj, directory, keep, is_full=full)
@@ -87,7 +87,7 @@ def backup(
     async def work(client: Client) -> None:
         from woodpecker.app.backup import back_up
 
-        warn_of((await back_up(client, path, reports.take, meter=reports.meter)).caveat)
+        await back_up(client, path, reports.take, meter=reports.meter)
 
     with Reports(ctx.obj) as reports:
         copying(ctx.obj, work)
@@ -115,7 +115,6 @@ def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: 
             raise
         incomplete = error
     ((shown, made),) = listed
-    warn_of(made.caveat)
     if not session.is_json:
         print(
             f"backed up {'a part of ' if made.lacks else ''}the store to {shown} as {made.name}: "
@@ -159,7 +158,7 @@ def list_backups(ctx: typer.Context, url: Url) -> None:
     ]  # fmt: skip
     print_table(("name", "started", "store", "logs", "size", "sent", "verdict"), rows)
     for one in catalog.finished:
-        for text in filter(None, (*one.lacks, one.caveat)):
+        for text in dict.fromkeys(filter(None, (*one.lacks, one.caveat))):
             print(f"{one.name}: {text}")
     for running in catalog.running:
         print(
@@ -304,7 +303,7 @@ def _tell_of_removed(session: Session, url: str, before: Sequence[Finished]) -> 
     removed = [one for one in before if one not in left]
     if not removed or _tell_store(session, url, set(), removed):
         return ""
-    newest = {one.store: one for one in before if not one.lacks}
+    newest = {one.store: one for one in before if not one.is_incomplete}
     return "".join(
         f"\nthe status and alert of {one.source or 'its store'} may still count {one.name}, because "
         "--store gave no write access to it: back that store up again if it is in use"

@@ -17,7 +17,6 @@ from woodpecker.cli.log.backup_common import (
     facts,
     path_of,
     refuse_without_place,
-    warn_of,
 )
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.local_paths import scheme_of
@@ -112,7 +111,6 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
         else:
             source = await open_directory(path_of(where))
             backup, done = None, f"restored {source.where}"
-        warn_of(source.index.backup.caveat)
         client = await stack.enter_async_context(session.connect(creates=True))
         with Reports(session) as reports:
             await restore_all(client, source, reports.take, choices, meter=reports.meter)
@@ -145,7 +143,6 @@ async def _restore_parts(
             result["backup"] = facts(chosen, await place.damaged([chosen]))
         else:
             source = await open_directory(path_of(where))
-        warn_of(source.index.backup.caveat)
         service = (
             await stack.enter_async_context(_as_member(session, client)) if parts.channels else None
         )
