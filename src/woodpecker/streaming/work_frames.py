@@ -89,11 +89,12 @@ class Join:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Joined:
-    """Answers ``Join``."""
+    """Answers ``Join``. ``created_tick`` is that of the partition, or 0 up to version 0.6.0."""
 
     worker: int
     generation: int
     ack_wait_ms: int
+    created_tick: int = 0
 
 
 class Demand(Struct, frozen=True, kw_only=True):

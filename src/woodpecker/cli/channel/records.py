@@ -1,7 +1,7 @@
 """Converts a channel's messages to and from lines of JSON (``--format jsonl``).
 
-    {"partition": 0, "offset": 0, "seq": 0, "index": 0, "tick": 1, "key": "k", "type": "t",
-     "properties": [["name", "value"]], "payload": "text"}
+    {"partition": 0, "offset": 0, "seq": 0, "index": 0, "tick": 2, "id": "1-0-2-0-0", "key": "k",
+     "type": "t", "properties": [["name", "value"]], "payload": "text"}
 
 Bytes that are not UTF-8 appear as ``payload_base64``, ``key_base64`` or ``properties_base64``.
 """
@@ -20,7 +20,7 @@ import msgspec
 from woodpecker.cli.common.documents import decode, text_pairs
 from woodpecker.cli.common.output import escape_controls
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.client.messages import Message, TickSignal
+from woodpecker.streaming.client.messages import Message, TickSignal, id_of
 from woodpecker.streaming.client.queues.worker import SharedMessage
 
 _KEYS = {
@@ -41,6 +41,8 @@ def as_object(message: Message | TickSignal, partition: int = 0) -> dict[str, An
         position = message.position
         found |= {"offset": message.offset, "seq": position.seq, "index": position.index}
     found["tick"] = message.tick
+    if (identity := id_of(message)) is not None:
+        found["id"] = identity
     if isinstance(message, SharedMessage):
         found["delivery_count"] = message.delivery_count
     if (origin := message.broadcast) is not None:
@@ -69,7 +71,8 @@ def message_from_json(line: bytes, number: int) -> Message:
         found = decode(line)
         if not isinstance(found, dict):
             raise TypeError("it is not a JSON object")
-        unknown = sorted(set(found) - _KEYS)
+        # Without a tick, the line was not printed by ``consume``, and its id is the user's own data.
+        unknown = sorted(set(found) - _KEYS - ({"id"} if "tick" in found else set()))
         if unknown:
             raise ValueError(f"unknown field {unknown[0]!r}")
         payload = _get(found, "payload")

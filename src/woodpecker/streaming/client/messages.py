@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.codec.broadcast_origin import has_origin, origin_in
 from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
+from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
     PartitionId,
@@ -185,6 +186,24 @@ class Message:
         return origin_in(self._properties, self.offset) if self._properties else None
 
     @property
+    def id(self) -> str:
+        """A string by which to recognize a repeat, because every delivery has the same one.
+
+        No other message has it, also in other channels and after a restore, which uses offsets and
+        seqs again. A message that is sent twice is two messages, and a mirror's copy is another one.
+
+        Raises:
+            InvalidRequest: The message was not received from a channel, is ephemeral, or came from
+                a queue whose leader runs version 0.6.0.
+        """
+        if (found := id_of(self)) is None:
+            raise InvalidRequest(
+                f"{self!r} has no id: it was not received, is ephemeral, or came from a member "
+                "that needs an upgrade"
+            )
+        return found
+
+    @property
     def position(self) -> Position:
         """The message's position in its partition.
 
@@ -200,8 +219,8 @@ class Message:
     def partition(self) -> int:
         """The index of the message's partition among those of the handle that you read through.
 
-        For a handle to a single partition, such as ``orders:3``, this is always 0. To identify a
-        message, use ``partition_number``.
+        For a handle to a single partition, such as ``orders:3``, this is always 0, unlike
+        ``partition_number``.
         """
         try:
             return self._partition
@@ -212,8 +231,7 @@ class Message:
     def partition_number(self) -> int:
         """The number of the message's partition in its channel, such as 3 for ``orders:3``.
 
-        It is the same through every handle, so together with ``offset`` it identifies the message
-        within its channel. In a message that an earlier release pickled, it equals ``partition``.
+        It is the same through every handle. To identify a message, use ``id``.
         """
         try:
             return self._partition_number
@@ -262,15 +280,18 @@ class Message:
             return Message(part)
         return Message(part, key=self.key, properties=self._properties, type=self.type)
 
-    def __getstate__(self) -> object:
-        state: Any = super().__getstate__()
-        # Older versions could not load a pickle with this slot.
-        state[1].pop("_origin", None)
-        return state
-
     def __repr__(self) -> str:
         place = f", at {self._seq}.{self._index}" if self._seq >= 0 else ""
         return f"Message({len(self.payload)} bytes, key={brief(self.key)}, type={brief(self.type)}{place})"
+
+
+def id_of(message: Message) -> str | None:
+    """Return a message's id, or None if it has none."""
+    origin: PartitionId | None = getattr(message, "_origin", None)
+    if origin is None or not origin.created_tick or message.is_ephemeral:
+        return None
+    place = message.tick, message._seq, message._index  # noqa: SLF001  a class of this module
+    return message_id(origin.created_tick, origin.number, *place)
 
 
 def tell_partition(messages: Iterable[Message], index: int, first_number: int) -> None:

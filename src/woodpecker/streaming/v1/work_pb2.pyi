@@ -95,14 +95,16 @@ class Join(_message.Message):
     def __init__(self, worker: _Optional[int] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., generation: _Optional[int] = ..., held: _Optional[_Iterable[int]] = ..., reports_running: bool = ...) -> None: ...
 
 class Joined(_message.Message):
-    __slots__ = ("worker", "generation", "ack_wait_ms")
+    __slots__ = ("worker", "generation", "ack_wait_ms", "created_tick")
     WORKER_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
     worker: int
     generation: int
     ack_wait_ms: int
-    def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., ack_wait_ms: _Optional[int] = ...) -> None: ...
+    created_tick: int
+    def __init__(self, worker: _Optional[int] = ..., generation: _Optional[int] = ..., ack_wait_ms: _Optional[int] = ..., created_tick: _Optional[int] = ...) -> None: ...
 
 class Demand(_message.Message):
     __slots__ = ("worker", "total")

@@ -37,7 +37,7 @@ WORK_UP: tuple[work_frames.WorkUp, ...] = (
 )
 WORK_DOWN: tuple[work_frames.WorkDown, ...] = (
     work_frames.WorkReady(term=3),
-    work_frames.Joined(worker=1, generation=5, ack_wait_ms=30_000),
+    work_frames.Joined(worker=1, generation=5, ack_wait_ms=30_000, created_tick=7),
     work_frames.Jobs(
         worker=1,
         generation=5,

@@ -66,8 +66,8 @@ class SharedMessage(Message):
     def partition(self) -> int:
         """The index of the message's partition among those of the handle that you read through.
 
-        For a handle to a single partition, such as ``orders:3``, this is always 0. To identify a
-        message, use ``partition_number``.
+        For a handle to a single partition, such as ``orders:3``, this is always 0, unlike
+        ``partition_number``.
         """
         try:
             return self._arrival.worker.partition
@@ -79,8 +79,7 @@ class SharedMessage(Message):
     def partition_number(self) -> int:
         """The number of the message's partition in its channel, such as 3 for ``orders:3``.
 
-        It is the same through every handle, so together with ``offset`` it identifies the message
-        within its channel. In a message that an earlier release pickled, it equals ``partition``.
+        It is the same through every handle. To identify a message, use ``id``.
         """
         try:
             return self._arrival.worker.partition_number
@@ -97,7 +96,6 @@ class SharedMessage(Message):
         fields = self._fields()
         # This refers to the connection, which stays in this process.
         fields.pop("_arrival", None)
-        fields.pop("_origin", None)
         if self.partition_number != self.partition:
             fields["_partition_number"] = self.partition_number
         return None, fields | {"_partition": self.partition}
@@ -393,6 +391,8 @@ class Worker:
     def on_joined(self, frame: Joined) -> None:
         """Note that the leader has accepted it."""
         self.has_joined, self.attempt = True, 0
+        if frame.created_tick:
+            self.origin = PartitionId(self.origin.vcid, self.origin.number, frame.created_tick)
         self._enter(frame.generation)
         self._changed.set()
 

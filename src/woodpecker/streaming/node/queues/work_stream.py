@@ -217,9 +217,10 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         if not frame.reports_running:
             seat.close_detector = _CloseDetector()
         leader.consumers += 1
-        await self._admit(seat, frame)
+        channel = fold.vchannels.get(frame.vcid)
+        await self._admit(seat, frame, channel.tick if channel else 0)
 
-    async def _admit(self, seat: _Seat, frame: work_frames.Join) -> None:
+    async def _admit(self, seat: _Seat, frame: work_frames.Join, created_tick: int) -> None:
         queue = seat.worker.queue
         try:
             async for held in self._steps(ranges_of(frame.held)):
@@ -232,6 +233,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
                 worker=seat.number,
                 generation=queue.generation,
                 ack_wait_ms=queue.settings.ack_wait_ms,
+                created_tick=created_tick,
             )
         )
 
