@@ -140,13 +140,8 @@ def test_submit_gives_futures_in_order_and_refusals_too(client: blocking.Client)
         with pytest.raises(wp.Conflict):
             bad.result(30)
         writer.flush()
-        results = [future.exception(30) or future.result() for future in futures]
-        taken = [result for result in results if isinstance(result, int)]
-        refused = [result for result in results if not isinstance(result, int)]
-        assert taken == list(range(len(taken)))
-        assert refused
-        assert {type(result) for result in refused} == {wp.Overloaded}
-    assert log.tail() == len(taken)
+        assert [future.result(30) for future in futures] == list(range(2000))
+    assert log.tail() == 2000
 
 
 def test_a_follower_sees_what_another_thread_appends(client: blocking.Client) -> None:

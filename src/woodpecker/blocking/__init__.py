@@ -18,10 +18,10 @@ A ``KeyboardInterrupt`` cancels the waiting call. An interrupted iterator from `
 ``consume`` is closed, so resume with a new one. In all other respects, the effects are those of a
 cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt``.
 
-``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
-that future, including ``Overloaded``, so check every future. The logger ``woodpecker.blocking``
-warns of the first failure of each writer or producer, and of the number of failures at ``flush``
-and ``close``. Do not change a mutable payload until the future is done.
+``submit`` waits while the queue is full. It returns a ``concurrent.futures.Future``, which cannot be
+cancelled, and sets the errors of its entry or message there. ``flush`` and ``close`` raise every
+failure that nobody has retrieved with ``result`` or ``exception``. Once a writer or producer has
+ended, ``submit`` may also raise the reason itself.
 
 The functions of a replica run one at a time in a background thread, and cannot be ``async``.
 
@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Self
 from woodpecker.app import client
 from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
 from woodpecker.blocking.arrow import ArrowStream
-from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
+from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror, unchanging
 from woodpecker.blocking.replica import FunctionsInThread, Replica
 from woodpecker.client import client as client_module
 from woodpecker.client import cursor as cursor_module
@@ -58,6 +58,7 @@ from woodpecker.client.replica_base import UseFile
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.portal import Portal
+from woodpecker.runtime.senders import closing_after
 from woodpecker.storage.url import OptionValue
 
 if TYPE_CHECKING:
@@ -192,7 +193,8 @@ class Client(Shown):
         return self.open()
 
     def __exit__(self, *exc: object) -> None:
-        self.close()
+        with closing_after(exc[1]):
+            self.close()
 
 
 class Cursor(Shown):
@@ -416,7 +418,7 @@ class LogWriter(Handle):
     def __init__(self, inner: writer_module.LogWriter, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
-        self._inbox = Inbox(portal, f"log {inner.name!r}")
+        self._inbox = Inbox(portal, inner._submissions, inner.ready)  # noqa: SLF001  not for users
 
     def __repr__(self) -> str:
         state = "" if self.ended_by is None else f", ended by {type(self.ended_by).__name__}"
@@ -425,6 +427,7 @@ class LogWriter(Handle):
     append = mirror(writer_module.LogWriter.append)
     append_many = mirror(writer_module.LogWriter.append_many)
     ready = mirror(writer_module.LogWriter.ready)
+    flush = mirror(writer_module.LogWriter.flush)
     resolve = mirror(writer_module.LogWriter.resolve)
     still_owner = mirror(writer_module.LogWriter.still_owner)
     grant_producer = mirror(writer_module.LogWriter.grant_producer)
@@ -471,26 +474,22 @@ class LogWriter(Handle):
     ) -> Future[int]:
         """Queue one entry, and return a future that gives its seq once it is durable.
 
-        All errors of ``woodpecker.LogWriter.submit`` are set on the future. After ``Overloaded``,
-        call ``ready()`` to wait for room. Do not change the payload until the future is done.
+        If the queue is full, the call waits for room. The other errors of
+        ``woodpecker.LogWriter.submit`` are set on the future.
         """
         submit = functools.partial(
             self._inner.submit,
-            payload,
-            headers=headers,
+            payload if type(payload) is bytes else unchanging(payload),
+            headers=headers and unchanging(headers),
             timestamp_us=timestamp_us,
             expect_seq=expect_seq,
         )
-        return self._inbox.put(submit)
-
-    def flush(self) -> None:
-        """Wait as in ``woodpecker.LogWriter.flush``, and log how many submits failed."""
-        self._portal.call(self._inbox.report_after(self._inner.flush))
+        return self._inbox.put(submit, payload)
 
     def roll(self) -> None:
         """Start a new segment soon, with the log's latest options. Appends continue meanwhile."""
         self._portal.post(self._inner.roll)
 
     def close(self) -> None:
-        """Wait for all submitted entries, and close the writer. A second call has no effect."""
-        self._portal.close_handle(lambda: self._inbox.report_after(self._inner.close))
+        """Wait for all submitted entries, and close the writer. See ``woodpecker.LogWriter.close``."""
+        self._portal.close_handle(self._inner.close)

@@ -36,7 +36,7 @@ from woodpecker import blocking
 from woodpecker.app import streaming
 from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.channel_replica import ChannelReplica, log_and_runner
-from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
+from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of, unchanging
 from woodpecker.blocking.replica import FunctionsInThread
 from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
 from woodpecker.client.replica_base import UseFile
@@ -707,7 +707,7 @@ class Producer(Shown, Handle):
     def __init__(self, inner: producer_module.Producer, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
-        self._inbox = Inbox(portal, f"channel {inner._info.name!r}")  # noqa: SLF001  not for users
+        self._inbox = Inbox(portal, inner._submissions, inner.ready)  # noqa: SLF001  not for users
 
     @property
     def name(self) -> str | None:
@@ -726,6 +726,7 @@ class Producer(Shown, Handle):
     send_many = mirror(producer_module.Producer.send_many)
     delete = mirror(producer_module.Producer.delete)
     ready = mirror(producer_module.Producer.ready)
+    flush = mirror(producer_module.Producer.flush)
 
     def submit(
         self,
@@ -737,25 +738,25 @@ class Producer(Shown, Handle):
     ) -> Future[Position]:
         """Queue one message, and return a future that gives its position once it is durable.
 
-        All errors of ``woodpecker.streaming.Producer.submit`` are set on the future. After
-        ``Overloaded``, call ``ready()`` to wait for room.
+        If the queue is full, the call waits for room. The other errors of
+        ``woodpecker.streaming.Producer.submit`` are set on the future.
         """
         submit = functools.partial(
-            self._inner.submit, payload, key=key, properties=properties, type=type
+            self._inner.submit,
+            unchanging(payload),
+            key=key and unchanging(key),
+            properties=properties and unchanging(properties),
+            type=type,
         )
-        return self._inbox.put(submit)
-
-    def flush(self) -> None:
-        """Wait as in ``woodpecker.streaming.Producer.flush``, and log how many submits failed."""
-        self._portal.call(self._inbox.report_after(self._inner.flush))
+        return self._inbox.put(submit, getattr(payload, "payload", payload))
 
     def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
         """Return a transaction for ``with``. See ``woodpecker.streaming.Producer.transaction``."""
         return Transaction(self._inner.transaction(keep_alive_s=keep_alive_s), self._portal)
 
     def close(self) -> None:
-        """Wait for all queued messages, and close the producer. A second call has no effect."""
-        self._portal.close_handle(lambda: self._inbox.report_after(self._inner.close))
+        """Wait for all queued messages, and close. See ``woodpecker.streaming.Producer.close``."""
+        self._portal.close_handle(self._inner.close)
 
 
 class Transaction(Shown):

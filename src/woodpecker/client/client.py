@@ -15,6 +15,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.manifest import Options
 from woodpecker.core.options import make_options
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound
+from woodpecker.runtime.senders import closing_after, raise_if
 
 Opener = Callable[[], Awaitable[Environment]]
 
@@ -191,13 +192,15 @@ class Client:
         """Stop the background work and close the connections. A second call has no effect.
 
         Close your writers first. If a writer is still open, the client waits up to ten seconds for
-        its queued entries. It reports any that are left in a ``RuntimeWarning``.
+        its queued entries. Once it is closed, it raises ``OutcomeUnknown`` if any are left, or else
+        the failures that ``LogWriter.close`` would have raised.
         """
         if self._is_closed:
             return
         self._is_closed = True
+        unwritten = None
         if self._environment is not None:
-            await self._environment.senders.flush_before_close()
+            unwritten = await self._environment.senders.flush_before_close()
             await self._environment.standby_calls.close()
         if self._worker is not None:
             await self._worker.stop()
@@ -205,6 +208,7 @@ class Client:
             await self._environment.pending_notes.close()
             self._environment.is_closed = True
             await self._closer()
+        raise_if(unwritten)
 
     @property
     def environment(self) -> Environment:
@@ -226,4 +230,5 @@ class Client:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        await self.close()
+        with closing_after(exc[1]):
+            await self.close()

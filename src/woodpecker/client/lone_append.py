@@ -101,6 +101,7 @@ class LoneAppender:
             written = committer.submit(block, now_ms)
         except BaseException as error:
             committer.fail_on_bug(self._track(draft, block), error)
+            draft.futures[0].exception()  # the caller gets the bug itself
             raise
         is_durable = written.done() and not written.cancelled() and written.exception() is None
         if is_durable:

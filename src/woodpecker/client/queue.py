@@ -16,6 +16,7 @@ from woodpecker.core.ids import MAX_BATCH_BYTES, MAX_PAYLOAD_BYTES
 from woodpecker.core.register import Control
 from woodpecker.core.timestamps import stamp
 from woodpecker.errors import InvalidRequest, Overloaded
+from woodpecker.runtime.senders import Submissions
 
 # The approximate memory cost of a queued entry, in addition to its payload.
 ENTRY_OVERHEAD_BYTES = 64
@@ -50,14 +51,12 @@ class Pending(Draft, kw_only=True):
             if not future.done():
                 future.set_result(result)
 
-    def fail(self, error: BaseException) -> None:
+    def fail(self, error: BaseException, submissions: Submissions) -> None:
         """Fail all futures that are still pending with ``error``."""
         for future in self.futures:
             if not future.done():
                 future.set_exception(error)
-                # Mark the error as retrieved, so that asyncio does not warn about a future that the
-                # caller never awaits.
-                future.exception()
+                submissions.add_failed(future)
 
 
 class AppendQueue:
@@ -200,11 +199,6 @@ class AppendQueue:
         taken = self.taken_bytes
         return taken == 0 or taken + size_bytes <= self.max_bytes
 
-    def check_room(self, size_bytes: int) -> None:
-        """Raise Overloaded unless an item of this size, including overhead, fits now."""
-        if not self.has_room(size_bytes):
-            raise self.overloaded(size_bytes)
-
     def overloaded(self, size_bytes: int) -> Overloaded:
         """Build the error for an item that does not fit, and record its size for ``ready``."""
         self.refused_bytes = max(self.refused_bytes, size_bytes)
@@ -228,15 +222,12 @@ class AppendQueue:
         timestamps: Sequence[int | None] | None = None,
         mark: BatchMark | None = None,
     ) -> None:
-        """Queue entries that must be contiguous and in one block.
+        """Queue entries that must be contiguous and in one block. The caller has found room.
 
-        Raises:
-            Overloaded: the queue is full. Nothing was queued.
-            InvalidRequest: the policy rejects a timestamp. Nothing was queued.
+        Raises: InvalidRequest: the policy rejects a timestamp. Nothing was queued.
         """
         self.close_fast_path()
         size = cost_of(payload_bytes, len(payloads), headers)
-        self.check_room(size)
         stamps = self._stamps(len(payloads), timestamps)
         draft = self._draft_for(payload_bytes, is_stamped=stamps is not None)
         self._add_columns(draft, len(payloads), headers, stamps)
@@ -408,7 +399,7 @@ class AppendQueue:
         """Free the space of a draft whose entries are durable or have failed."""
         self._bytes -= draft.queued_bytes
 
-    def refuse_all(self, error: BaseException) -> None:
+    def refuse_all(self, error: BaseException, submissions: Submissions) -> None:
         """Fail all drafts that were never sent to a store. Their seqs will be assigned again."""
         if not self.drafts:
             return
@@ -419,7 +410,7 @@ class AppendQueue:
         while self.drafts:
             draft = self.drafts.popleft()
             self.release(draft)
-            draft.fail(error)
+            draft.fail(error, submissions)
 
 
 def cost_of(payload_bytes: int, count: int, headers: Sequence[EntryHeaders] | None = None) -> int:

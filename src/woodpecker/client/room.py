@@ -26,6 +26,9 @@ class AdmissionQueue:
         self._queue = queue
         self._waiters: deque[_Waiter] = deque()
         self._entering = 0  # admitted appends whose tasks have not resumed yet
+        self._appends = 0  # the callers of ``enter`` that have an entry, and have not resumed yet
+        self._is_promised = False
+        self._is_shut = False
 
     @property
     def is_contended(self) -> bool:
@@ -36,8 +39,36 @@ class AdmissionQueue:
         """Whether an item of this cost need not wait."""
         return not self.is_contended and self._queue.has_room(cost_bytes)
 
+    @property
+    def keeps_promise(self) -> bool:
+        """Whether the next item is admitted whatever its size, because ``ready`` has returned."""
+        return self._is_promised and not self._appends
+
+    def use_promise(self) -> bool:
+        """Return ``keeps_promise``, which then no longer holds."""
+        is_kept, self._is_promised = self.keeps_promise, False
+        return is_kept
+
+    async def ready(self, cost_bytes: int) -> None:
+        """Wait until an item of this cost fits and no append waits. Then promise the next item room."""
+        if not self.is_open(cost_bytes):
+            await self._wait(cost_bytes)
+            while self._appends and not self._is_shut:
+                if self._waiters:
+                    await self._wait(0)
+                else:
+                    await asyncio.sleep(0)  # noqa: TID251  only lets the admitted appends resume
+        self._is_promised = True
+
     async def enter(self, cost_bytes: int) -> None:
         """Wait for space. The caller must queue its entry before it awaits anything else."""
+        self._appends += 1
+        try:
+            await self._wait(cost_bytes)
+        finally:
+            self._appends -= 1
+
+    async def _wait(self, cost_bytes: int) -> None:
         waiter = _Waiter(cost_bytes)
         self._waiters.append(waiter)
         self._queue.close_fast_path()
@@ -75,6 +106,7 @@ class AdmissionQueue:
 
     def wake_all(self) -> None:
         """Wake all waiters, so that they find out that the writer no longer accepts entries."""
+        self._is_shut = True
         while self._waiters:
             waiter = self._waiters.popleft()
             if not waiter.turn.done():

@@ -112,12 +112,11 @@ class LogWriter(WriterControl):
                 quick: int = await future
                 return quick
         data = as_payload(payload)
-        if headers is not None:
-            headers = as_headers(headers)
-        size = cost_of(len(data), 1, None if headers is None else [headers])
+        pairs = None if headers is None else as_headers(headers)
+        size = cost_of(len(data), 1, None if pairs is None else [pairs])
         if not self._committer.room.is_open(size):
             await self._wait_for_room(size)
-        seq: int = await self._submit(data, headers, timestamp_us, expect_seq)
+        seq: int = await self._submit(data, pairs, timestamp_us, expect_seq)
         return seq
 
     def submit(
@@ -131,7 +130,8 @@ class LogWriter(WriterControl):
         """Queue one entry, and return a future that gives its seq once it is durable.
 
         The arguments and errors are those of ``append``. An error that occurs after the entry was
-        queued is set on the future. If you cancel the future, the entry may still become durable.
+        queued is set on the future. Unless you retrieve it there, the next ``flush`` or ``close``
+        raises it. If you cancel the future, the entry may still become durable.
 
         Raises:
             Overloaded: The queue is full. Await ``ready()`` and submit the entry again.
@@ -141,11 +141,20 @@ class LogWriter(WriterControl):
             if future is not None:
                 return future
         data = as_payload(payload)
-        # Do not overtake appends that are waiting for queue space.
-        if self._committer.room.is_contended and self._committer.shut is None:
-            pairs = None if headers is None else [as_headers(headers)]
-            raise self._queue.overloaded(cost_of(len(data), 1, pairs))
-        return self._submit(data, headers, timestamp_us, expect_seq)
+        pairs = None if headers is None else as_headers(headers)
+        self._admit(cost_of(len(data), 1, None if pairs is None else [pairs]))
+        return self._submit(data, pairs, timestamp_us, expect_seq)
+
+    def _admit(self, cost_bytes: int) -> None:
+        """Raise Overloaded if a submitted item does not fit, or would overtake a waiting append."""
+        committer = self._committer
+        if committer.room.is_open(cost_bytes) or committer.shut is not None:
+            return
+        if committer.submissions.is_blocking:
+            committer.submissions.must_wait = True
+            committer.stop_lingering()
+        elif not committer.room.use_promise():
+            raise self._queue.overloaded(cost_bytes)
 
     def _submit_plain(self, payload: Payload) -> asyncio.Future[Any] | None:
         """Queue one entry on the fast path, or return None if it needs the full checks."""
@@ -161,7 +170,7 @@ class LogWriter(WriterControl):
     def _submit(
         self,
         data: bytes,
-        headers: HeaderInput | None,
+        headers: Headers | None,
         timestamp_us: int | None,
         expect_seq: int | None,
     ) -> asyncio.Future[Any]:
@@ -175,7 +184,7 @@ class LogWriter(WriterControl):
             future,
             payload_bytes=len(data),
             result=self._queue.next_seq,
-            headers=None if headers is None else [as_headers(headers)],
+            headers=None if headers is None else [headers],
             timestamps=None if timestamp_us is None else [timestamp_us],
         )
         self._committer.kick()
@@ -250,9 +259,9 @@ class LogWriter(WriterControl):
                     f"{len(given)} headers or timestamps for {counted(len(payloads), 'entry')}: one for each"
                 )
         mark = self._mark(len(payloads), None, None, None, column)
-        # Do not overtake appends that are waiting for queue space.
-        if self._committer.room.is_contended and self._committer.shut is None:
-            raise self._queue.overloaded(cost_of(size, len(payloads), pairs))
+        cost = cost_of(size, len(payloads), pairs)
+        if payloads:
+            self._admit(cost)
         return self._submit_many(payloads, size, pairs, stamps, None, mark)
 
     def _submit_many(
@@ -338,20 +347,25 @@ class LogWriter(WriterControl):
             )
 
     async def ready(self) -> None:
-        """Wait until the queue has room for the entry that ``submit`` last refused.
+        """Wait until the queue has room. If the writer has ended, raise the reason.
 
-        If the writer has ended, this raises the error that ended it.
+        A ``submit`` or ``submit_many`` directly after it never finds the queue full, whatever its
+        size.
         """
         refused, self._queue.refused_bytes = self._queue.refused_bytes, ENTRY_OVERHEAD_BYTES
-        await self._wait_for_room(refused)
+        if self._committer.shut is None:
+            await self._committer.room.ready(refused)
+        if self._committer.shut is not None:
+            raise copy(self._committer.shut)
 
     async def flush(self) -> None:
         """Write all submitted entries now, ignoring ``linger_ms``, and wait until they are durable.
 
-        If the writer has ended, this raises the error that ended it. Cancelling the call does not
-        affect the entries.
+        It raises an error if the writer has ended, if entries fail during the call, or if a
+        submitted entry has failed since the last ``flush`` and nobody has retrieved that from its
+        future. Cancelling the call does not affect the entries.
         """
-        await self._committer.flush()
+        await self._submissions.report_after(self._committer.flush())
 
     def reserve(self, size_bytes: int) -> int:
         """Check that ``submit`` would accept an entry of ``size_bytes`` now. Return ``next_seq``.
@@ -362,9 +376,8 @@ class LogWriter(WriterControl):
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
         cost = cost_of(size_bytes, 1)
-        if self._committer.room.is_contended:
+        if not (self._committer.room.is_open(cost) or self._committer.room.keeps_promise):
             raise self._queue.overloaded(cost)
-        self._queue.check_room(cost)
         self._committer.reserve(size_bytes)
         return self._queue.next_seq
 

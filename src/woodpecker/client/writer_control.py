@@ -20,6 +20,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     WoodpeckerError,
 )
+from woodpecker.runtime.senders import closing_after
 
 
 class WriterControl:
@@ -34,6 +35,7 @@ class WriterControl:
         beats.is_alive = lambda: committer.error is None
         self._queue = committer.queue
         self._sessions = committer.sessions
+        self._submissions = committer.submissions
         self._producer = producer
         self._producer_epoch = 0
         self._closed: asyncio.Future[None] | None = None
@@ -61,8 +63,14 @@ class WriterControl:
             self._producer_epoch = await self.grant_producer(self._producer)
 
     async def _append_controls(self, controls: Sequence[Control]) -> None:
-        for future in self._put_controls(controls):
-            await future
+        futures = self._put_controls(controls)
+        try:
+            for future in futures:
+                await future
+        finally:
+            # The caller has the first failure, so ``flush`` need not repeat the others.
+            for future in futures:
+                future.cancel()
 
     def _put_controls(self, controls: Sequence[Control]) -> list[asyncio.Future[Result]]:
         if self._committer.shut is not None:
@@ -170,8 +178,8 @@ class WriterControl:
     async def close(self) -> None:
         """Wait for all submitted entries, and close the writer. A second call has no effect.
 
-        If submitted entries fail during the call, it raises their error. If the writer has already
-        ended, ``close`` only releases its resources.
+        It raises an error if entries fail during the call, or if a submitted entry has failed
+        earlier and neither its future nor ``flush`` has reported that. The writer is closed anyway.
 
         The call also closes the log's open segment. If that fails or the call is cancelled, the
         next writer closes the segment. No acknowledged entry is lost.
@@ -185,8 +193,9 @@ class WriterControl:
         closed = Closed(f"log {self.name!r}: this writer is closed; open a new one")
         self._committer.shut = self._committer.shut or closed
         try:
-            await self._committer.close()
+            await self._submissions.report_after(self._committer.close())
         finally:
+            self._submissions.dismiss()
             try:
                 await self._beats.stop()
             finally:
@@ -205,4 +214,5 @@ class WriterControl:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        await self.close()
+        with closing_after(exc[1]):
+            await self.close()

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.forks import refuse_after_fork
 from woodpecker.runtime.greenlets import check_loop_can_start
+from woodpecker.runtime.senders import warn_at_exit
 from woodpecker.runtime.thread_starts import PatientExecutor, no_thread, try_to_start
 
 LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
@@ -39,6 +40,11 @@ class Portal:
         self._close = weakref.finalize(self, _stop_loop, self._loop, self._thread, self._leaving)
         self._is_inherited = False
         refuse_after_fork(self)
+
+    @property
+    def is_inside(self) -> bool:
+        """Whether the caller runs in the loop's own thread, and so cannot wait for it."""
+        return threading.get_ident() == self._thread.ident
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run ``work`` in the loop and wait. Raises: what it raises; Closed: the client is closed."""
@@ -104,8 +110,10 @@ class Portal:
 
 async def _leave(leaving: list[Callable[[], Coroutine[Any, Any, object]]]) -> None:
     while leaving:
-        with suppress(WoodpeckerError):
+        try:
             await leaving.pop()()
+        except WoodpeckerError as error:
+            warn_at_exit(error)
 
 
 def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -17,6 +17,7 @@ import msgspec
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
 
+MISSING_KEY = "missing key"  # the ``Refusal.reason`` when a compacted channel refuses a batch
 PAIR_OVERHEAD_BYTES = 16  # what limits and credit count for a property, beyond its own bytes
 _PACKED_PAIR_BYTES = 5  # what it takes when it is packed
 # Steps are measured in values. A property is one, and a message is several.

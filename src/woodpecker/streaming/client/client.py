@@ -16,6 +16,7 @@ from woodpecker.errors import (
     Unconfirmed,
 )
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.runtime.senders import closing_after, raise_if
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.broadcasts import send_broadcast
 from woodpecker.streaming.client.channel import Channel
@@ -117,10 +118,10 @@ class StreamingClient:
         """Close all connections. A second call has no effect.
 
         Close your producers and subscriptions first. If a producer is still open, the client waits
-        up to ten seconds for its queued messages. It reports any that are left in a
-        ``RuntimeWarning``.
+        up to ten seconds for its queued messages. Once it is closed, it raises ``OutcomeUnknown``
+        if any are left, or else the failures that ``Producer.close`` would have raised.
         """
-        await self._env.senders.flush_before_close()
+        unwritten = await self._env.senders.flush_before_close()
         lanes, self._lanes = self._lanes, None
         is_first, self._is_closed = not self._is_closed, True
         if lanes is not None:
@@ -129,12 +130,14 @@ class StreamingClient:
             await self._layouts.close()
         if is_first:
             await self._env.dialer.close()
+        raise_if(unwritten)
 
     async def __aenter__(self) -> Self:
         return await self.open()
 
     async def __aexit__(self, *exc: object) -> None:
-        await self.close()
+        with closing_after(exc[1]):
+            await self.close()
 
     @property
     def environment(self) -> Environment:

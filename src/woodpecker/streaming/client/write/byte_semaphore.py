@@ -4,6 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from typing import NamedTuple
+
+
+class _Ticket(NamedTuple):
+    """A waiter's place in the line."""
+
+    size_bytes: int
+    turn: asyncio.Future[None]
+    has_item: bool = True
+    is_in_transaction: bool = False
+    holds: bool = False
 
 
 class ByteSemaphore:
@@ -11,6 +22,9 @@ class ByteSemaphore:
 
     When no bytes are taken, it admits an item of any size. So it does once after ``ready``, which
     cannot know the size of the item that follows.
+
+    [C1022] A message that is queued in pieces *holds* the line until its last piece is in. Only
+    the batches of transactions may pass, because it may be waiting for one of them to end.
     """
 
     def __init__(self, limit_bytes: int) -> None:
@@ -18,9 +32,10 @@ class ByteSemaphore:
         self.taken_bytes = 0
         self._refused_bytes = 0  # the largest item refused since the last call of ``ready``
         self._is_promised = False
-        # Each waiter's size, its turn, and whether it has an item to queue.
-        self._line: deque[tuple[int, asyncio.Future[None], bool]] = deque()
-        self._admitted = 0  # the waiters with an item that have their bytes, but have not run yet
+        self._line: deque[_Ticket] = deque()
+        # The waiters with an item that have their bytes but have not run yet, and the holder.
+        self._admitted = 0
+        self._is_held = False
 
     def take(self, size_bytes: int) -> bool:
         """Acquire the bytes without waiting. Return False if they do not fit or others wait."""
@@ -40,6 +55,10 @@ class ByteSemaphore:
         self._refused_bytes = max(self._refused_bytes, size_bytes)
         return False
 
+    def overdraw(self, size_bytes: int) -> None:
+        """Acquire the bytes although they do not fit."""
+        self.taken_bytes += size_bytes
+
     @property
     def is_contended(self) -> bool:
         """Whether others wait, whom no item may overtake."""
@@ -57,25 +76,53 @@ class ByteSemaphore:
         while self.is_contended:
             await self.enter(0, has_item=False)
 
-    async def enter(self, size_bytes: int, *, has_item: bool = True) -> None:
+    async def enter(
+        self, size_bytes: int, *, has_item: bool = True, is_in_transaction: bool = False
+    ) -> None:
         """Acquire the bytes, waiting in line if needed. Cancellation: nothing is acquired."""
-        if self.take(size_bytes):
-            return
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        ticket = (size_bytes, turn, has_item)
+        if not self.take(size_bytes):
+            turn = asyncio.get_running_loop().create_future()
+            await self._wait(_Ticket(size_bytes, turn, has_item, is_in_transaction))
+
+    async def hold(self) -> None:
+        """Wait in line, and then keep later calls out until ``release``."""
+        if self.is_contended:
+            turn = asyncio.get_running_loop().create_future()
+            await self._wait(_Ticket(0, turn, holds=True))
+        else:
+            self._is_held = True
+            self._admitted += 1
+
+    def release(self) -> None:
+        """End a ``hold``."""
+        self._is_held = False
+        self._admitted -= 1
+        self._let_in()
+
+    async def follow_holders(self) -> None:
+        """Wait until all earlier calls of ``hold`` have been released."""
+        if self._is_held or any(ticket.holds for ticket in self._line):
+            await self.enter(0)
+
+    async def _wait(self, ticket: _Ticket) -> None:
         self._line.append(ticket)
+        if self._is_held and ticket.is_in_transaction:
+            self._let_in()
         try:
-            await turn
+            await ticket.turn
         except asyncio.CancelledError:
             if ticket in self._line:
                 self._line.remove(ticket)
                 self._let_in()
+            elif ticket.holds:
+                self.release()
             else:
-                self._admitted -= has_item
-                self.leave(size_bytes)
+                self._admitted -= ticket.has_item
+                self.leave(ticket.size_bytes)
             raise
-        self._admitted -= has_item
-        self._let_in()
+        if not ticket.holds:
+            self._admitted -= ticket.has_item
+            self._let_in()
 
     def leave(self, size_bytes: int) -> None:
         """Release the bytes."""
@@ -90,19 +137,27 @@ class ByteSemaphore:
     def open_up(self) -> None:
         """Admit all waiters when the producer has ended, so that they can get its error."""
         while self._line:
-            self._admit()
+            self._admit(self._line.popleft())
 
     def _has(self, size_bytes: int) -> bool:
         return self.taken_bytes == 0 or self.taken_bytes + size_bytes <= self.limit_bytes
 
     def _let_in(self) -> None:
-        while self._line and self._has(self._line[0][0]):
-            self._admit()
+        while self._line:
+            ticket = self._line[0]
+            if self._is_held:
+                ticket = next((one for one in self._line if one.is_in_transaction), ticket)
+                if not ticket.is_in_transaction:
+                    return
+            if not self._has(ticket.size_bytes):
+                return
+            self._line.remove(ticket)
+            self._admit(ticket)
 
-    def _admit(self) -> None:
-        size_bytes, turn, has_item = self._line.popleft()
-        self._admitted += has_item
-        self.taken_bytes += size_bytes
+    def _admit(self, ticket: _Ticket) -> None:
+        self._admitted += ticket.has_item
+        self._is_held |= ticket.holds
+        self.taken_bytes += ticket.size_bytes
         # A waiter that has just been cancelled releases the bytes itself.
-        if not turn.done():
-            turn.set_result(None)
+        if not ticket.turn.done():
+            ticket.turn.set_result(None)

@@ -16,6 +16,8 @@ flight until it gets a response.
 - A batch whose outcome is still unknown at its deadline can stay in flight as an *orphan*, for
   which no caller waits. It keeps its number, so C1 and C2 still order it and write it at most once.
   It is sent again only when a later batch needs it out of the way, and never in a new session.
+- [C1021] If a batch of several calls is refused as invalid, its parts take its place before the hole
+  is closed. No more than ``IN_FLIGHT`` batches are ever unanswered, however many are numbered.
 - Drafts that have had to wait for room may leave as one batch, by the rules of ``merging.py``.
 - A transaction that has lost a batch loses all its later batches except the abort, so that no part
   of it is ever committed.
@@ -255,7 +257,7 @@ class InFlightWindow:
         # The program may have turned to a new producer, and sent these messages again there.
         if not self.waiting and self.flying and self.flying[-1].is_orphan:
             return None
-        for draft in self.flying:
+        for draft in islice(self.flying, IN_FLIGHT):
             if not draft.is_out:
                 return draft if now_ms >= self._paused_until_ms else None
         # While an orphan is unanswered, any batch that is sent would end up in doubt as well.
@@ -424,6 +426,12 @@ class InFlightWindow:
             self._broken.discard(draft.txn)
         elif draft.txn != NO_TXN:
             self._broken.add(draft.txn)
+
+    def put_back(self, parts: list[Draft]) -> None:
+        """Put parts of the batch that was just dropped in its place. They have its number [C1021]."""
+        for part in parts:
+            at = sum(draft.sequence <= part.sequence for draft in self.flying)
+            self.flying.insert(at, part)
 
     def take_broken(self) -> list[Draft]:
         """Remove and return the drafts of transactions that have lost a batch.

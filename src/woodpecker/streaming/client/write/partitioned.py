@@ -91,10 +91,12 @@ class PartitionedProducer(Producer):
                 )
                 for number, info in enumerate(infos, len(self._parts))
             ]
+            for part in added:
+                part._submissions = self._submissions  # noqa: SLF001  its own base class
             try:
                 await together(Producer.open, added)
             except BaseException:
-                await together(Producer.close, added)
+                await together(Producer._leave, added)  # noqa: SLF001  the same
                 raise
             self._parts += added
             self._at = int(self._env.runtime.random() * len(self._parts))
@@ -116,14 +118,6 @@ class PartitionedProducer(Producer):
                 except WoodpeckerError as error:
                     _log.warning("a producer does not use the new partitions: %s", error)
                 return
-
-    async def close(self) -> None:
-        """See ``Producer``."""
-        if self._session is not None and not self._is_closed:
-            try:
-                await self.flush()
-            finally:
-                await self._leave()
 
     async def _leave(self) -> None:
         self._layout.followers.pop(self, None)
@@ -147,9 +141,8 @@ class PartitionedProducer(Producer):
             part = self._route(batch[0])
         return await Producer.send_many(part, batch, ephemeral=ephemeral)
 
-    async def flush(self) -> None:
-        """See ``Producer``."""
-        await together(Producer.flush, self._parts)
+    async def _wait_for_queued(self) -> None:
+        await together(lambda part: part.session.flush(), self._parts)
 
     async def ready(self) -> None:
         """See ``Producer``: all partitions have room."""

@@ -11,7 +11,7 @@ from collections import deque
 from woodpecker.errors import Aborted, OutcomeUnknown, Overloaded, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
-from woodpecker.streaming.client.connection.failures import HANDLED, ROUTING, as_error, unknown
+from woodpecker.streaming.client.connection.failures import HANDLED, ROUTING, unknown
 from woodpecker.streaming.client.connection.following import follow_owner, greet, moved
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.connection.routing import Route
@@ -383,7 +383,7 @@ class ProduceLane:
         self._wake(session)
         match verdict:
             case BatchVerdict.DROP:
-                session.fail(draft, as_error(refusal, session.what))
+                session.fail_refused(draft, refusal)
                 self._leave_hole(session)
             case BatchVerdict.RENEW:
                 session.standing = AttachState.AWAY

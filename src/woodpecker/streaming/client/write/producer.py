@@ -18,6 +18,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.runtime.senders import closing_after
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import origin_of
@@ -57,7 +58,8 @@ class Producer:
     ends, and you need a new one.
 
     Any number of tasks of one event loop may share a producer. Within a partition, messages keep
-    the order of the calls. It is not thread-safe.
+    the order of the calls, and those of a transaction take their place at its commit. It is not
+    thread-safe.
 
     Attributes:
         name: The name that was given to ``Channel.producer``, or None.
@@ -87,6 +89,7 @@ class Producer:
         self._queue_max_bytes = queue_max_bytes
         self._session: ProducerSession | None = None
         self._is_closed = False
+        self._submissions = env.senders.new_submissions()  # shared by all its partitions
         # With several partitions, this returns the producer for a message's partition.
         self._route: Callable[[Item], Producer] | None = None
 
@@ -122,6 +125,7 @@ class Producer:
             return self
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session, session.origin = session, origin_of(self._info)
+        session.submissions = self._submissions
         if self._queue_max_bytes is not None:
             session.limit_queue(self._queue_max_bytes)
         self._env.senders.add(session)
@@ -141,14 +145,15 @@ class Producer:
     async def close(self) -> None:
         """Wait for all queued messages, and close the producer. A second call has no effect.
 
-        If any of those messages fails, this raises the first error. If the call is cancelled, the
-        messages that are not yet acknowledged may or may not be written.
+        It raises the errors of ``flush``, and closes the producer anyway. If the call is cancelled,
+        the messages that are not yet acknowledged may or may not be written.
         """
         if self._session is None or self._is_closed:
             return
         try:
-            await self._session.flush()
+            await self.flush()
         finally:
+            self._submissions.dismiss()
             await self._leave()
 
     async def _leave(self) -> None:
@@ -166,12 +171,11 @@ class Producer:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if error is None:
-            await self.close()
-        elif isinstance(error, Exception):
-            with suppress(WoodpeckerError):  # the block's own failure is the one to tell
+        if error is None or isinstance(error, Exception | SystemExit | GeneratorExit):
+            with closing_after(error):
                 await self.close()
         else:  # cancelled: whoever did it does not want to wait
+            self._submissions.dismiss()
             await self._leave()
 
     # --- sending ---
@@ -202,6 +206,8 @@ class Producer:
             NotFound: The channel was deleted.
             NotWritten, Overloaded: The message was not written, although it was retried until the
                 client's ``timeout_s`` ran out.
+            Aborted: The pieces of a large message were discarded after later calls had been
+                queued. It was not sent again, because it would have lost its order.
             OutcomeUnknown: The message may have been written, or may still be written.
             ProducerExpired: The message may have been written, and the producer has ended.
             Fenced: This producer has ended, because a newer one has the same name. The error's
@@ -257,12 +263,13 @@ class Producer:
         """Queue one message, and return a future that gives its position once it is durable.
 
         The arguments and errors are those of ``send``, except that there is no ``ephemeral``. An
-        error that occurs after the message was queued is set on the future. If you cancel the
-        future, the message may still be written. If the producer has ended, the call raises the
-        error that ended it.
+        error that occurs after the message was queued is set on the future. Unless you retrieve it
+        there, the next ``flush`` or ``close`` raises it. If you cancel the future, the message may
+        still be written. If the producer has ended, the call raises the error that ended it.
 
         Raises:
-            Overloaded: The queue is full. Await ``ready()`` and submit the message again.
+            Overloaded: The queue is full, or earlier calls are waiting for it. Await ``ready()``
+                and submit the message again.
             InvalidRequest: The message is invalid or larger than 4 MiB. Use ``send`` for a larger
                 message.
         """
@@ -279,14 +286,25 @@ class Producer:
             )
         size_bytes = self.check_batch([message])
         if not session.room.take_or_refuse(size_bytes):
-            text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
-            raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
+            if not self._submissions.is_blocking:
+                text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
+                raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
+            self._submissions.must_wait = True
+            session.room.overdraw(size_bytes)
         future: asyncio.Future[Any] = self._put([message], size_bytes, is_open=True)
         session.window.waiting[-1].is_submitted = True
         return future
 
     async def flush(self) -> None:
-        """Wait until all queued messages are durable, or raise the first error among them."""
+        """Wait until all queued messages are durable.
+
+        It raises an error if one of them fails, or if a submitted message has failed since the last
+        ``flush`` and nobody has retrieved that from its future. If several have failed, the error
+        counts them, and an unknown outcome takes precedence. They are not sent again.
+        """
+        await self._submissions.report_after(self._wait_for_queued())
+
+    async def _wait_for_queued(self) -> None:
         await self.session.flush()
 
     async def ready(self) -> None:
@@ -456,7 +474,7 @@ class Transaction:
             return
         self._producer.check_atomic(messages)
         size_bytes = self._producer.check_batch(messages)
-        await self._producer.session.room.enter(size_bytes)
+        await self._producer.session.room.enter(size_bytes, is_in_transaction=True)
         try:
             await self._put(messages, size_bytes)
         except WoodpeckerError as error:
@@ -487,7 +505,9 @@ class Transaction:
         """
         if self._beats is not None:
             raise InvalidRequest("a transaction is used once: begin a new one")
-        await self._producer.session.begin_transaction()
+        session = self._producer.session
+        await session.room.follow_holders()
+        await session.begin_transaction()
         self._is_over = False
         self._beats = self._producer.spawn(self._beat(), "keep a transaction alive")
         return self

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from enum import Enum, auto
 from typing import Any
 
 from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, Overloaded, WoodpeckerError
+from woodpecker.runtime.senders import Submissions
 from woodpecker.streaming.client.connection.failures import as_error, unknown, unwritten
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
+from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item, as_message
 from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
+from woodpecker.streaming.client.write.dividing import divide
 from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -54,12 +56,14 @@ class Waiter:
             seq, tick = ack.seq + self.first, ack.tick + self.first
             self.future.set_result(positions(seq, tick, ack.low, term, self.count, origin=origin))
 
-    def fail(self, error: WoodpeckerError) -> None:
+    def fail(self, error: WoodpeckerError, submissions: Submissions | None) -> None:
         """Fail the future with a copy of ``error``, unless it is already done."""
         if not self.future.done():
             self.future.set_exception(copy(error))
-            # Retrieve the exception, so that asyncio logs nothing if the caller ignores it.
-            self.future.exception()
+            if submissions is None:
+                self.future.exception()  # so that asyncio logs nothing if nobody waits for it
+            else:
+                submissions.add_failed(self.future)
 
 
 class Merged:
@@ -80,10 +84,23 @@ class Merged:
         for waiter in self._waiters:
             waiter.resolve(draft, own, term, origin)
 
-    def fail(self, error: WoodpeckerError) -> None:
+    def fail(self, error: WoodpeckerError, submissions: Submissions | None) -> None:
         """Fail them all."""
         for waiter in self._waiters:
-            waiter.fail(error)
+            waiter.fail(error, submissions)
+
+    def unmerged(self) -> Iterator[Waiter | Flush]:
+        """Yield the waiters, with their indexes in the whole draft."""
+        for waiter in _unmerged(self._waiters):
+            if isinstance(waiter, Waiter):
+                yield Waiter(waiter.future, waiter.first + self._first, waiter.count)
+            else:
+                yield waiter
+
+
+def _unmerged(waiters: Sequence[Waiter | Merged | Flush]) -> Iterator[Waiter | Flush]:
+    for waiter in waiters:
+        yield from waiter.unmerged() if isinstance(waiter, Merged) else (waiter,)
 
 
 class Flush:
@@ -91,21 +108,27 @@ class Flush:
 
     def __init__(self, drafts: Sequence[Draft]) -> None:
         self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._left = len(drafts)
+        self._left = 0
         self._error: WoodpeckerError | None = None
+        self.follow(drafts)
+
+    def follow(self, drafts: Sequence[Draft]) -> None:
+        """Wait for these drafts too."""
+        self._left += len(drafts)
         for draft in drafts:
             draft.waiters.append(self)
 
     def resolve(self, draft: Draft, ack: Ack, term: int, origin: PartitionId) -> None:
         """Count a draft that was acknowledged."""
-        self._count()
+        self.forget_one()
 
-    def fail(self, error: WoodpeckerError) -> None:
+    def fail(self, error: WoodpeckerError, submissions: Submissions | None) -> None:
         """Count a draft that failed, and keep the first error."""
         self._error = self._error or error
-        self._count()
+        self.forget_one()
 
-    def _count(self) -> None:
+    def forget_one(self) -> None:
+        """Stop waiting for one draft, and finish if it was the last."""
         self._left -= 1
         if self._left or self.future.done():
             return
@@ -113,6 +136,20 @@ class Flush:
             self.future.set_result(None)
         else:
             self.future.set_exception(copy(self._error))
+
+
+def _part_of(draft: Draft, calls: list[Waiter], numbers: Sequence[int]) -> Draft:
+    """Return a draft with only those of a draft's calls that have these indexes."""
+    part = Draft(
+        messages=[], size_bytes=0, deadline_ms=draft.deadline_ms, sequence=draft.sequence,
+        is_submitted=draft.is_submitted,
+    )  # fmt: skip
+    for number in numbers:
+        call = calls[number]
+        part.waiters.append(Waiter(call.future, len(part.messages), call.count))
+        part.messages += draft.messages[call.first : call.first + (call.count or 1)]
+    part.size_bytes = sum(as_message(item).size_bytes for item in part.messages)
+    return part
 
 
 class AttachState(Enum):
@@ -134,6 +171,8 @@ class ProducerSession:
         wake: tells its present lane that it may have something to send.
         credit_bytes: its part of the stream's credit, when it last got an ack.
         obstacle: the last refusal other than GAP, which is why later batches get GAP.
+        submissions: keeps the failures of ``submit``. Its producer replaces this with its own.
+        queued_calls: counts the drafts that were queued, other than aborts.
     """
 
     def __init__(
@@ -159,6 +198,8 @@ class ProducerSession:
         self.room = ByteSemaphore(QUEUE_BYTES)
         self.credit_bytes = 0
         self.obstacle: Refusal | None = None
+        self.submissions = env.senders.new_submissions()
+        self.queued_calls = 0
         self._follows_credit = True
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
@@ -212,6 +253,7 @@ class ProducerSession:
         """Queue a draft. The future yields the position of its message, or ``count`` positions."""
         future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         added = len(draft.messages)
+        self.queued_calls += not draft.abort
         tail = self.window.put(draft)
         first = len(tail.messages) - added
         tail.waiters.append(Waiter(future, first, count))
@@ -358,10 +400,30 @@ class ProducerSession:
         if not draft.is_orphan:
             self._report(draft, error)
 
+    def fail_refused(self, draft: Draft, refusal: Refusal) -> None:
+        """Fail a draft that the window has dropped, but send its calls again that may be valid."""
+        error = as_error(refusal, self.what)
+        waiters = list(_unmerged(draft.waiters))
+        calls = [one for one in waiters if isinstance(one, Waiter)]
+        division = divide(draft, [one.first for one in calls], refusal)
+        if division is None:
+            self.fail(draft, error)
+            return
+        failed, *parts = (_part_of(draft, calls, numbers) for numbers in division)
+        self.window.put_back(parts := [part for part in parts if part.messages])
+        for flush in waiters:
+            if isinstance(flush, Flush):
+                flush.follow(parts)
+                if failed.messages:
+                    failed.waiters.append(flush)
+                else:
+                    flush.forget_one()
+        self.fail(failed, error)
+
     def _report(self, draft: Draft, error: WoodpeckerError) -> None:
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
-            waiter.fail(error)
+            waiter.fail(error, self.submissions if draft.is_submitted else None)
 
     def fail_broken(self) -> None:
         """Fail the remaining drafts of transactions that have lost a batch."""

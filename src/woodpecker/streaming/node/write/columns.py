@@ -18,6 +18,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
 from woodpecker.streaming.message_columns import (
+    MISSING_KEY,
     joined_columns,
     parts_of,
     values_of,
@@ -152,10 +153,8 @@ def missing_key(batch: Batch, settings: StreamSettings) -> Refusal | None:
     is_later = batch.txn_number >= 0 and not batch.begin and len(messages) == 1
     if is_later and (batch.join or len(messages.payloads[0]) >= settings.chunk_bytes):
         return None
-    return _invalid(
-        "this channel is compacted, so every message needs a key; a message without one was "
-        "refused, together with those that were sent in the same batch"
-    )
+    text = "this channel is compacted, so every message needs a key; the call stored nothing"
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=MISSING_KEY)
 
 
 def batch_type(messages: Messages) -> str:

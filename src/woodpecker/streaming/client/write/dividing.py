@@ -1,0 +1,35 @@
+"""The rule by which an invalid message fails alone, although it shared a batch with other calls.
+
+[C1021] A leader refuses a whole batch, and does not say which message is at fault. The calls without
+a key fail if that was the reason. Otherwise the batch is halved, until the invalid call is alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import pairwise
+
+from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.message_columns import MISSING_KEY
+
+
+def divide(draft: Draft, firsts: list[int], refusal: Refusal) -> list[Sequence[int]] | None:
+    """Divide the calls of a refused batch, whose messages begin at the indexes ``firsts``.
+
+    Returns: the indexes of the calls that fail, followed by those of each batch to send instead.
+        None means that all calls fail.
+    """
+    is_shared = len(firsts) > 1 and draft.txn == NO_TXN and not (draft.ephemeral or draft.is_orphan)
+    if not is_shared or refusal.kind is not ErrorCode.INVALID:
+        return None
+    calls = range(len(firsts))
+    if not refusal.reason:
+        return [(), calls[: len(calls) // 2], calls[len(calls) // 2 :]]
+    if refusal.reason != MISSING_KEY:
+        return None  # the other reasons concern the channel or the leader
+    has_key = [not isinstance(item, bytes) and bool(item.key) for item in draft.messages]
+    is_valid = [all(has_key[first:end]) for first, end in pairwise([*firsts, len(has_key)])]
+    if all(is_valid):
+        return None
+    return [[one for one in calls if not is_valid[one]], [one for one in calls if is_valid[one]]]
