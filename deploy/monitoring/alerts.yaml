@@ -251,6 +251,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Subscription {{ $labels.subscription }} keeps falling behind on {{ $labels.topic }}"
+      - alert: WoodpeckerSubscriptionHoldsData
+        expr: sum by (job, subscription, topic) (woodpecker_subscription_held_bytes) > 1e9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Subscription {{ $labels.subscription }} holds back retention. If it is unused, run: woodpecker subscription delete {{ $labels.topic }} {{ $labels.subscription }}"
       - alert: WoodpeckerTransactionStaysOpen
         expr: max by (job, pchannel) (woodpecker_kafka_txn_oldest_ms) > 900000
         labels: {severity: warning}

@@ -24,7 +24,7 @@ from woodpecker.testing.internal.rig.history import TOMBSTONE, Sent
 from woodpecker.testing.internal.rig.plan import JOBS, LEDGER, QUEUE, STATE
 
 ONE_LOG = SHORT_SESSIONS | {"first_pchannels": 1, "expected_nodes": 1}
-QUICK_EXPIRY = {"archive_dead_age_ms": 2_000, "cursor_hold_s": 1}
+QUICK_EXPIRY = {"archive_dead_age_ms": 2_000}
 
 
 def _settings(run):
@@ -171,6 +171,9 @@ async def _check_expiry(run, cluster, load):
     assert left()
     async with load.connect() as client:
         for topic in topics:
+            channel = await client.open_channel(topic)
+            for name in {one.name for one in await channel.subscriptions()}:
+                await channel.delete_subscription(name)
             await client.alter_channel(topic, retention_age_s=1)
     await run.until_none(left, "these files hold expired messages", poll_s=1)
     assert await _compacted(run, load) == before

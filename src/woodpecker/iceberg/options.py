@@ -12,7 +12,6 @@ from woodpecker.iceberg.core.gaps import Kind
 from woodpecker.iceberg.core.progress import Payloads
 from woodpecker.lazy_dataclasses import dataclass
 
-# A subscription holds its messages for seven days.
 MAX_COMMIT_AFTER_S = 86_400
 # A name becomes part of the URLs of the table's files. SQL's quotes would become part of the name.
 _NOT_IN_NAMES = frozenset("/?#`'\"")

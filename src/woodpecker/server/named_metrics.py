@@ -23,6 +23,10 @@ GAUGES = {
         "messages that a subscription has not acknowledged, in the partitions led here",
         ("subscription", "topic", "kind"),
     ),
+    "subscription_held_bytes": (
+        "bytes that a subscription keeps beyond the topic's retention, in the partitions led here",
+        ("subscription", "topic"),
+    ),
     "mirror_stopped": ("1 if a mirrored topic is no longer copied, otherwise 0", ("topic",)),
     MIRROR_AGE: (
         "time since the mirrored partitions led here had all that their source had",
@@ -52,6 +56,7 @@ class NamedCollector(Collector):
             meters.topics.sizes,
             meters.groups.lags,
             meters.subscriptions.lags,
+            meters.subscriptions.held,
             meters.mirrors.stops,
             meters.mirrors.ages,
             meters.sinks.misfits,

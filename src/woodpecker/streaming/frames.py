@@ -353,6 +353,15 @@ class DiskStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RetentionHolder:
+    """A subscription or queue that keeps messages beyond the limits of their channel."""
+
+    channel: str = ""
+    subscription: str = ""
+    size_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelStatus:
     """What a node does with one pchannel. ``state``: core/cluster/owner.py's names."""
 
@@ -381,6 +390,7 @@ class PchannelStatus:
     slowed_bytes_s: int = 0  # the rate that each of them gets
     slowed_by_disk: bool = False  # they wait for free space instead
     disk: DiskStatus | None = None  # None in a bucket, and from older versions
+    holders: Sequence[RetentionHolder] = ()  # the few that hold back the most
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

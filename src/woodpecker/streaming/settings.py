@@ -60,7 +60,6 @@ class StreamSettings:
     credit_bytes: int = 4 * MIB  # per consumer
     stream_credit_bytes: int = 256 * MIB  # sum per stream
     cursor_ranges: int = 1000
-    cursor_hold_s: int = 7 * 86_400
     broadcast_targets: int = 1000
     broadcast_payload_bytes: int = 64 << 10
     append_timeout_ms: int = 20_000  # of the writers of pchannels

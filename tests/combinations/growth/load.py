@@ -26,7 +26,6 @@ SETTINGS = {
     "free_interval_ms": 500,
     "free_patience_ms": 1_000,
     "sweep_interval_ms": 4_000,
-    "cursor_hold_s": 1,
     "beat_ms": 1_000,
     "session_ttl_ms": 3_000,
 }
@@ -186,6 +185,9 @@ class Load:
 
         assert left()
         for topic in self._received:
+            channel = await self._client.open_channel(topic)
+            for name in {one.name for one in await channel.subscriptions()}:
+                await channel.delete_subscription(name)
             await self._client.alter_channel(topic, retention_age_s=1)
         await until(lambda: not left())
         await self._check_compacted(self._client)

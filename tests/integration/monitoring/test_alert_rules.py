@@ -154,6 +154,7 @@ FIRING = [
     ("GroupLagGrows", {GROUP: rising(600, 20, 60)}),
     ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),
+    ("SubscriptionHoldsData", {on(name, "subscription_held_bytes", subscription="s", topic="t"): between(20, 60, 600_000_000) for name in "ab"}),
     ("TransactionStaysOpen", {on("a", "kafka_txn_oldest_ms", pchannel="p0"): rising(60_000, 20, 60)}),
     ("DeadLettersBlocked", {on("a", "stream_dead_letters_blocked"): between(20, 60, 3)}),
 ]  # fmt: skip

@@ -16,11 +16,13 @@ import woodpecker as wp
 from woodpecker.iceberg.core import reports
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.observability.names import Counter as Count
+from woodpecker.server.console import attention
 from woodpecker.server.exposition import of_workers
 from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.cluster.rebalancing import _describe
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
@@ -231,6 +233,29 @@ async def test_subscriptions_lag_by_what_they_have_not_acknowledged(wait_s):
         await cluster.fill("t", 1, 2)
         await channel.delete_subscription("slow")
         assert await cluster.soon(LAG, "subscription") == {"done": 3, "jobs": 29}
+
+
+@pytest.mark.parametrize("limit", [{"retention_age_s": 1}, {"retention_bytes": 1}])
+@pytest.mark.parametrize("wait_s", [40, 200])
+@on_virtual_time
+async def test_whoever_holds_back_retention_is_named_with_a_command(limit, wait_s, monkeypatch):
+    monkeypatch.setattr(attention, "MUCH_HELD_BYTES", 1)
+    async with a_cluster() as cluster:
+        await cluster.fill("neighbours", 3, 3)
+        channel = await cluster.fill("t", 10, 20)
+        await acknowledge(channel, "slow", 1)
+        await acknowledge(channel, "done", 30)
+        await acknowledge(channel, "jobs", 1, shared=True)
+        assert await cluster.soon("subscription_held_bytes", "subscription") == {}
+        await cluster.client.alter_channel("t", **limit)
+        await asyncio.sleep(wait_s)
+        held = cluster.now("subscription_held_bytes", "subscription", "topic")
+        assert held.keys() == {"slow t", "jobs t"}
+        needs = attention.needs_of(await _describe(cluster.client.environment), [])
+        assert {one.command for one in needs if "retention" in one.text} == {
+            "woodpecker subscription delete t slow",
+            "woodpecker subscription delete t jobs",
+        }
 
 
 @on_virtual_time

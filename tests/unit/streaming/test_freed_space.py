@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-import woodpecker as wp
 from woodpecker.bench.freeing import CASES, delay_s, seconds_until_freed
 from woodpecker.codec import keys
 from woodpecker.core.ids import Kind
@@ -34,7 +33,6 @@ def test_data_is_freed_within_15_minutes_with_default_settings(mode, case):
 def quick(monkeypatch):
     settings = {"archive_interval_ms": 1000, "archive_min_age_ms": 1000, "archive_slice_bytes": 1}
     settings |= {"checkpoint_age_ms": 2000, "free_interval_ms": 1000, "free_patience_ms": 2000}
-    settings |= {"cursor_hold_s": 120}
     monkeypatch.setattr(standalone, "SETTINGS", replace(standalone.SETTINGS, **settings))
 
 
@@ -79,16 +77,15 @@ def test_subscriptions_work_in_a_log_that_is_trimmed_past_them(quick):
 
 
 @pytest.mark.deep
-def test_a_subscription_keeps_expired_messages_only_for_a_while(quick):
+def test_a_subscription_keeps_expired_messages_until_it_is_deleted(quick):
     async def main(stores):
         async with ten_messages(stores, retention_age_s=5) as channel:
             assert await take(channel, "s", 2) == [3, 4]
             await asyncio.sleep(150)
+            assert await take(channel, "s", 1) == [5]
+            await channel.delete_subscription("s")
+            await asyncio.sleep(30)
             assert not [key for key in stores.bucket.objects if "/archive/" in key]
-            with pytest.raises(wp.OutOfRange):
-                await take(channel, "s", 1)
-            await channel.reset_subscription("s", "earliest")
-            assert (await channel.lag("s")).messages == 0
 
     run_on_stores(Kind.OBJECT, main)
 

@@ -150,7 +150,6 @@ QUICK = {
     "archive_min_age_ms": 5_000,
     "checkpoint_age_ms": 5_000,
     "free_patience_ms": 0,
-    "cursor_hold_s": 400,
     "beat_ms": 10_000,
     "session_ttl_ms": 30_000,
 }
@@ -181,13 +180,14 @@ async def first_job(jobs):
 @pytest.mark.deep
 @pytest.mark.parametrize("has_archive", [True, False])
 @on_virtual_time
-async def test_a_queue_holds_unfinished_messages_for_a_limited_time(has_archive):
+async def test_a_queue_holds_unfinished_messages_until_it_is_deleted(has_archive):
     async with two_members(**QUICK) as service:
         jobs = await expiring(service, has_archive)
         await reject(jobs, 1)
         await wait_while_writing(jobs, 200)
         assert await first_job(jobs) == b"b"
-        await wait_while_writing(jobs, 360)
+        await jobs.delete_subscription("resize")
+        await wait_while_writing(jobs, 200)
         assert await first_job(jobs) == b"later"
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from woodpecker.core.durability import Protection, protection_of
@@ -23,6 +25,7 @@ from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
+MUCH_HELD_BYTES, NAMED_HOLDERS = 100_000_000, 5
 
 
 def needs_of(
@@ -46,6 +49,7 @@ def needs_of(
     found += of_disks
     found += _of_archives(others)
     found += _of_slowed(others)
+    found += _of_holders(served)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     if state.needs_more_logs:
@@ -195,6 +199,22 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
                 text=f"{slowed_text([one.status])}, because they write faster than {one.node} "
                 "can archive. For more speed, add a member or a worker.",
                 command="woodpecker docs cluster",
+            )
+
+
+def _of_holders(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """A notice for each of the subscriptions that keep the most beyond retention."""
+    held = Counter[tuple[str, str]]()
+    for one in pchannels:
+        for holder in one.status.holders if one.status else ():
+            held[holder.channel, holder.subscription] += holder.size_bytes
+    for (channel, name), size_bytes in held.most_common(NAMED_HOLDERS):
+        if size_bytes >= MUCH_HELD_BYTES:
+            yield Need(
+                level=NOTICE,
+                text=f"Subscription {name} keeps about {size_bytes / 1e9:,.1f} GB of {channel} that "
+                "retention would remove. Let it catch up, or delete it if nobody needs these messages.",
+                command=shlex.join(["woodpecker", "subscription", "delete", channel, name]),
             )
 
 

@@ -16,6 +16,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
+from woodpecker.streaming.node.holders import find_holders
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.streaming.node.read.locating import offset_at
@@ -41,6 +42,7 @@ class SubscriptionMeter:
 
     def __init__(self, limit: int, runtime: Runtime) -> None:
         self.lags = Board(limit, runtime)
+        self.held = Board(limit, runtime)
         self._runtime = runtime
         self._turns = Turns(runtime)
         self._located: dict[_Key, _Located] = {}
@@ -49,6 +51,7 @@ class SubscriptionMeter:
     async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
         """Take new readings from memory."""
         await self.lags.publish({leader: await self._lags_in(leader) for leader in leaders})
+        await self.held.publish({leader: await _held_in(leader) for leader in leaders})
 
     async def locate(self, leaders: Sequence[PchannelLeader]) -> None:
         """Find the offsets of the ordinary subscriptions that have moved."""
@@ -102,6 +105,15 @@ class SubscriptionMeter:
         # The old offset of a subscription that has moved would count what it has read as lag.
         has_moved = known.place != _place_of(leader, vcid, done)
         return known.lag if has_moved else _lag_from(leader, vcid, known.offset)
+
+
+async def _held_in(leader: PchannelLeader) -> dict[Labels, int]:
+    try:
+        return {
+            (one.subscription, one.channel): one.size_bytes for one in await find_holders(leader)
+        }
+    except Refused:
+        return {}
 
 
 def _place_of(leader: PchannelLeader, vcid: int, done: Position) -> _Place:

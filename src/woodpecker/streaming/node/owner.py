@@ -241,6 +241,7 @@ class PchannelOwner:
             slowed_bytes_s=archive.slowed_bytes_s,
             slowed_by_disk=archive.slowed_by_disk,
             disk=leader.disk.status,
+            holders=() if self._upkeep is None else self._upkeep.holders,
             splits=len(leader.layout.splits),
             split_state=self._split_state,
             revision=leader.sequencer.acked + leader.earliest,

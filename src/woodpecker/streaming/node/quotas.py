@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from msgspec import Struct
@@ -33,6 +33,7 @@ from woodpecker.streaming.core.archive.slowing import slowed
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 from woodpecker.streaming.node.read_quotas import ReadQuotas
@@ -356,8 +357,9 @@ class Quotas:
         return sum(kept[names] for kept in self._kept.values())
 
     async def count_stored_bytes(
-        self, pchannel: str, fold: Fold, earliest: int, clock_us: int
-    ) -> None:
+        self, pchannel: str, fold: Fold, earliest: int, clock_us: int,
+        subscribed: Callable[[int], Position | None],
+    ) -> None:  # fmt: skip
         """Recount the bytes that the channels of a pchannel retain. Call this every second."""
         rules, now_ms = self._authorizer.rules, self._runtime.monotonic_ms()
         basis = rules, fold.next_seq, earliest
@@ -373,7 +375,9 @@ class Quotas:
                 channel = fold.vchannels.get(vcid)
                 if channel is None:
                     continue
-                size_bytes = stored_bytes(fold, vcid, earliest=earliest, now_us=clock_us)
+                size_bytes = stored_bytes(
+                    fold, vcid, earliest=earliest, now_us=clock_us, subscribed=subscribed(vcid)
+                )
                 for names, quota in self._quotas_of(rules, vcid, channel.name):
                     found[names] += size_bytes if quota.bytes_kept else 0
                 if number % CHANNELS_A_TURN == 0:

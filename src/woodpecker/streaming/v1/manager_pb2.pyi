@@ -260,8 +260,18 @@ class DiskStatus(_message.Message):
     limit_bytes: int
     def __init__(self, directory: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., copying_bytes: _Optional[int] = ..., deleting_bytes: _Optional[int] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
 
+class RetentionHolder(_message.Message):
+    __slots__ = ("channel", "subscription", "size_bytes")
+    CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    channel: str
+    subscription: str
+    size_bytes: int
+    def __init__(self, channel: _Optional[str] = ..., subscription: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s", "slowed_by_disk", "disk", "holders")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -287,6 +297,7 @@ class PchannelStatus(_message.Message):
     SLOWED_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     SLOWED_BY_DISK_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
+    HOLDERS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -312,7 +323,8 @@ class PchannelStatus(_message.Message):
     slowed_bytes_s: int
     slowed_by_disk: bool
     disk: DiskStatus
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ..., slowed_by_disk: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ...) -> None: ...
+    holders: _containers.RepeatedCompositeFieldContainer[RetentionHolder]
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ..., slowed_by_disk: bool = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., holders: _Optional[_Iterable[_Union[RetentionHolder, _Mapping]]] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

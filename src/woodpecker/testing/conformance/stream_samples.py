@@ -103,6 +103,7 @@ STATUS = frames.PchannelStatus(
     slowed_count=3,
     slowed_bytes_s=1 << 20,
     slowed_by_disk=True,
+    holders=[frames.RetentionHolder(channel="orders", subscription="mailer", size_bytes=6)],
     disk=frames.DiskStatus(
         directory="/data",
         total_bytes=9,

@@ -29,9 +29,7 @@ EVERYTHING = range(1000)
         ({"seq": 20, "held_seq": 19, "held_index": 3}, True),
         ({"tick": 51, "held_offset": 99}, False),
         ({"tick": 51, "held_offset": 100}, True),
-        ({"tick": 51, "held_offset": 0, "held_tick": 50}, False),
-        ({"tick": 51, "held_offset": 0, "held_seq": 0, "held_tick": 51}, True),
-        ({"held_tick": 51}, False),
+        ({"tick": 10**15, "held_offset": 0}, False),
     ],
 )
 def test_a_cut_may_remove_only_what_has_expired_and_is_not_held(bounds, is_covered):
@@ -70,9 +68,9 @@ def test_the_slowest_holding_queue_of_a_channel_holds_it():
 
     def held(vcid, **more):
         aged = Expiry(tick=8, seq=9)
-        return expiry.with_holds(fold, vcid, aged, subscribed=None, held_tick=3, **more)
+        return expiry.with_holds(fold, vcid, aged, subscribed=None, **more)
 
-    assert held(0) == held(0, dead=41) == Expiry(tick=8, seq=9, held_offset=40, held_tick=3)
+    assert held(0) == held(0, dead=41) == Expiry(tick=8, seq=9, held_offset=40)
     assert held(0, dead=39).held_offset == 39
     assert held(1).held_offset == NOT_HELD
 
@@ -80,7 +78,7 @@ def test_the_slowest_holding_queue_of_a_channel_holds_it():
 @pytest.mark.parametrize(("level", "index"), [(4, 0), (5, 2), (9, 2)])
 def test_a_subscription_holds_its_whole_batch_until_starts_are_exact(level, index):
     fold = a_fold([10], level=level)
-    held = expiry.with_holds(fold, 0, Expiry(), subscribed=Position(12, 2), held_tick=0)
+    held = expiry.with_holds(fold, 0, Expiry(), subscribed=Position(12, 2))
     assert held == Expiry(held_seq=12, held_index=index)
 
 
@@ -94,9 +92,7 @@ def test_a_subscription_holds_its_whole_batch_until_starts_are_exact(level, inde
         ({"held_seq": 11}, True),
         ({"held_offset": 0}, False),
         ({"held_offset": 1}, True),
-        ({"held_seq": 10, "held_tick": SECOND_US}, False),
-        ({"held_seq": 10, "held_tick": SECOND_US + 1}, True),
-        ({"tick": SECOND_US, "held_seq": 10, "held_tick": 9 * SECOND_US}, False),
+        ({"tick": 10**15, "held_seq": 10}, False),
     ],
 )
 def test_nothing_expires_while_the_first_message_is_young_or_held(bounds, may_expire):
@@ -109,6 +105,19 @@ def test_a_hold_at_a_start_that_has_moved_holds_everything():
     trim(fold, seq=15, offset=50)
     assert not expiry.may_expire(fold, 0, Expiry(tick=9 * SECOND_US, held_seq=15))
     assert expiry.may_expire(fold, 0, Expiry(tick=9 * SECOND_US, held_seq=16))
+
+
+def test_expired_messages_count_towards_a_quota_while_they_are_held():
+    fold = a_fold([10, 20], age_s=1)
+
+    def stored(**hold):
+        return expiry.stored_bytes(fold, 0, earliest=0, now_us=100 * SECOND_US, **hold)
+
+    sizes = [one.content_bytes for one in fold.archives.of(0).slices]
+    assert stored() == stored(subscribed=Position(30)) == 0
+    assert stored(subscribed=Position(10)) == sum(sizes)
+    fold.queues.put((0, "q"), QueueRow(settings=QueueSettings(), generation=1, first=100))
+    assert stored() == sizes[1]
 
 
 def test_nothing_expires_in_a_channel_that_is_empty_or_deleted():

@@ -440,8 +440,8 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_a_cursor_holds_the_log_for_as_long_as_it_may() -> None:
-    async with one_node(level=2, checkpoint_age_ms=5000, cursor_hold_s=1000) as (cluster, member):
+async def test_a_cursor_holds_the_log_until_it_is_deleted() -> None:
+    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
         await cluster.create(member, 9, retention_age_s=20)
         await member.endpoint.call(
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
@@ -459,7 +459,8 @@ async def test_a_cursor_holds_the_log_for_as_long_as_it_may() -> None:
             await producing.put(b"%d" % n, vcid=9)
             await asyncio.sleep(40)
         assert await cluster.log.earliest() == seqs[2]
-        for n in range(12):
+        await member.endpoint.call(requests.DeleteCursor(pchannel=P, vcid=9, cursor="c"))
+        for n in range(3):
             await producing.put(b"more %d" % n, vcid=9)
             await asyncio.sleep(100)
         assert await cluster.log.earliest() > seqs[2]

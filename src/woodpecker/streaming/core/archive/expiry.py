@@ -1,7 +1,7 @@
 """Which messages of a channel have expired by age or size, and how much a channel stores.
 
 [C123] Retention never moves a start past a message that a subscription, a queue or an open
-transaction holds. It counts only committed messages towards a size limit.
+transaction holds. No hold ends by itself. Only committed messages count towards a size limit.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ class Expiry(Struct, frozen=True, kw_only=True):
         seq: messages below it have expired by size.
         held_seq, held_index: a subscription still needs the messages from this position on.
         held_offset: a queue still needs those from this offset on.
-        held_tick: neither of them holds an older message.
     """
 
     tick: int = -1
@@ -39,14 +38,12 @@ class Expiry(Struct, frozen=True, kw_only=True):
     held_seq: int = NOT_HELD
     held_index: int = 0
     held_offset: int = NOT_HELD
-    held_tick: int = 0
 
     def covers(self, cut: Cut, last_tick: int) -> bool:
         """Return whether a cut may be made, given the tick of the last message that it removes."""
         if last_tick >= self.tick and cut.before > self.seq:
             return False
-        is_held = removed_end_of(cut) > self._held or cut.offset > self.held_offset
-        return not is_held or last_tick < self.held_tick
+        return removed_end_of(cut) <= self._held and cut.offset <= self.held_offset
 
     def stops(self, record: Trim | Cut, earlier: Expiry) -> bool:
         """Return whether a hold that is new since ``earlier`` needs what a record removes [C22]."""
@@ -77,7 +74,6 @@ def with_holds(
     expiry: Expiry,
     *,
     subscribed: Position | None,
-    held_tick: int,
     dead: int = NOT_HELD,
 ) -> Expiry:
     """Add the holds of a channel's lowest subscription [C22] and of its queues [C90].
@@ -91,7 +87,6 @@ def with_holds(
         # Without the index in the record, the next leader would find the subscription out of range.
         held_index=subscribed.index if fold.features >= EXACT_STARTS else 0,
         held_offset=min(dead, queued_from(fold, vcid)),
-        held_tick=held_tick,
     )
 
 
@@ -105,8 +100,7 @@ def may_expire(fold: Fold, vcid: int, expiry: Expiry) -> bool:
     is_held = (expiry.held_seq, expiry.held_index) <= (first_seq, 0) or (
         counted is not None and expiry.held_offset <= counted.start
     )
-    tick = min(expiry.tick, expiry.held_tick) if is_held else expiry.tick
-    return tick > (slices[0].first_tick if slices else channel.tick)
+    return not is_held and expiry.tick > (slices[0].first_tick if slices else channel.tick)
 
 
 def slack_us(age_s: int) -> int:
@@ -183,16 +177,56 @@ def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> ExactCut | None:
     return cut_after(slices[bisect_left(slices, x=True, lo=1, key=stays) - 1])
 
 
-def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
+def stored_bytes(
+    fold: Fold, vcid: int, *, earliest: int, now_us: int, subscribed: Position | None = None
+) -> int:
     """Return the size of a channel for quotas, in its archive and in the log.
 
-    Expired messages count until the slice or the stretch of the log that holds them has expired.
-    After that they do not count even if a subscription holds them, so that a stalled subscriber
-    cannot stop the producers of a channel with a retention age.
+    Expired messages count until the slice or the stretch of the log that holds them has expired,
+    and for as long as a subscription or a queue holds them. Otherwise a quota would be no bound.
 
     Args:
         earliest: the first seq of the log.
+        subscribed: the position of the channel's lowest subscription.
     """
+    size_bytes = _young_bytes(fold, vcid, earliest, now_us)
+    if limits_of(fold, vcid)[0] is not None:
+        if subscribed is not None:
+            size_bytes = max(size_bytes, backlog_bytes(fold, vcid, subscribed, earliest=earliest))
+        if (offset := queued_from(fold, vcid)) != NOT_HELD:
+            size_bytes = max(size_bytes, backlog_bytes(fold, vcid, offset, earliest=earliest))
+    return size_bytes
+
+
+def backlog_bytes(fold: Fold, vcid: int, first: Position | int, *, earliest: int) -> int:
+    """Estimate the size of a channel from a position or an offset on."""
+    archive, marks = fold.archives.of(vcid), fold.kept.get(vcid, ())
+    if isinstance(first, Position):
+        # A position behind the last message of a batch still has that batch's seq.
+        seq = first.seq + (first.index > 0)
+        number, in_log = archive.at_seq(seq), size_of(left(marks, max(earliest, seq)))
+    else:
+        counted = fold.offsets[vcid]
+        count = max(1, counted.next - max(counted.start, archive.end_offset))
+        in_log = size_of(left(marks, earliest)) * min(count, counted.next - first) // count
+        number = archive.at_offset(first)
+    if not number:
+        return archive.content_bytes - removed_bytes(fold, vcid) + in_log
+    return sum(one.content_bytes for one in archive.slices[number:]) + in_log
+
+
+def held_bytes(fold: Fold, vcid: int, first: Position | int, *, earliest: int, now_us: int) -> int:
+    """Estimate how much a hold at a position or an offset keeps beyond the channel's limits."""
+    age_s, limit_bytes = limits_of(fold, vcid)
+    if (age_s is None and limit_bytes is None) or vcid not in fold.offsets:
+        return 0
+    kept_bytes = _young_bytes(fold, vcid, earliest, now_us)
+    if limit_bytes is not None:
+        kept_bytes = min(kept_bytes, limit_bytes)
+    return max(0, backlog_bytes(fold, vcid, first, earliest=earliest) - kept_bytes)
+
+
+def _young_bytes(fold: Fold, vcid: int, earliest: int, now_us: int) -> int:
     in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
     archive = fold.archives.of(vcid)
     expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]

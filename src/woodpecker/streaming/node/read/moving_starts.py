@@ -190,7 +190,6 @@ def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
         vcid,
         structs.replace(expiry, tick=min(expiry.tick, serving.isolation.held_tick(vcid, now_us))),
         subscribed=serving.subscriptions.lowest(vcid),
-        held_tick=now_us - serving.settings.cursor_hold_s * 1_000_000,
         dead=serving.letter_holds.lowest(vcid),
     )
 
@@ -205,8 +204,6 @@ async def _first_kept(serving: Serving, vcid: int, expiry: Expiry, cutoff: Cutof
         needed = await position_at(serving, vcid, await offset_at(serving, vcid, needed))
     if expiry.held_offset < serving.sequencer.acked_offset(vcid):
         needed = min(needed, await position_at(serving, vcid, expiry.held_offset))
-    if needed < aged and may_expire(fold, vcid, Expiry(tick=expiry.held_tick)):
-        needed = max(needed, Position(await channel_seq_at(serving, vcid, expiry.held_tick)))
     return min(aged, needed)
 
 

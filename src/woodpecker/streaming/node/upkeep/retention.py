@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable
-
-from woodpecker import Cursor
 from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
-from woodpecker.errors import Conflict, Fenced
+from woodpecker.errors import Fenced
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import safe_low
 from woodpecker.streaming.core.archive.retention import kept_from, start_floor, trim_point
@@ -21,8 +17,6 @@ from woodpecker.streaming.node.read.moving_starts import apply_age
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 
 EVERY_MS, TIGHT_DISK_EVERY_MS = 60_000.0, 2_000.0
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 async def layout_of(leader: PchannelLeader) -> Layout:
@@ -160,39 +154,17 @@ class Retention:
         # A replaced leader must not trim.
         await leader.prove()
         reached = await space.trim(point, ignoring=is_ignored)
-        if reached < point and await self._advance_expired_cursors(point, is_ignored):
+        if reached < point and await self._delete_orphaned_cursors():
             reached = await space.trim(point, ignoring=is_ignored)
         await note_trim(leader, reached)
 
-    async def _advance_expired_cursors(self, point: int, is_ignored: Callable[[str], bool]) -> bool:
-        """Advance cursors that held the log beyond ``cursor_hold_s``; return whether any changed.
+    async def _delete_orphaned_cursors(self) -> bool:
+        """Delete the cursors of deleted channels, and return whether there were any.
 
-        Cursors of deleted channels are deleted at once. One can exist if it was created while its
-        channel was being deleted.
+        One can exist if it was created while its channel was being deleted.
         """
-        leader = self._leader
-        hold_us = leader.settings.cursor_hold_s * 1_000_000
-        bound = min(
-            point,
-            await low_at(leader, await seq_at(leader, leader.sequencer.age_clock_us - hold_us)),
-        )
-        moved = False
-        for cursor in await leader.log.cursors():
-            if vcid_of(cursor.name) in leader.sequencer.fold.deleted:
-                await cursor.delete()
-                moved = True
-            elif cursor.position < bound and not is_ignored(cursor.name):
-                moved = await self._move(cursor, bound) or moved
-        return moved
-
-    async def _move(self, cursor: Cursor, bound: int) -> bool:
-        """Move a cursor but keep its data, so that its consumer is told what was trimmed."""
-        _log.error(
-            "%s: subscription %s stayed at seq %d for longer than a cursor may hold the log; messages below seq %d " "will be deleted",
-            self._leader.name, cursor.name, cursor.position, bound,
-        )  # fmt: skip
-        try:
-            await cursor.commit(bound, expect=cursor.data)
-        except Conflict:
-            return False
-        return True
+        deleted = self._leader.sequencer.fold.deleted
+        orphans = [one for one in await self._leader.log.cursors() if vcid_of(one.name) in deleted]
+        for cursor in orphans:
+            await cursor.delete()
+        return bool(orphans)

@@ -20,8 +20,10 @@ from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.write import rates
 from woodpecker.streaming.core.write.session_room import room_of
+from woodpecker.streaming.frames import RetentionHolder
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.slowing import SlowedTopics
+from woodpecker.streaming.node.holders import find_holders
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
 from woodpecker.streaming.node.upkeep.checkpoints import (
@@ -36,6 +38,7 @@ from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
 
 LOOK_MS = 1000.0
 SUBSCRIPTIONS_MS = 30_000.0
+NAMED_HOLDERS = 5
 SLICE_ROW_BYTES = 100
 # In a bucket, a checkpoint is also due once the number of channels has changed by this many, and
 # by this share. Channels are created in small blocks, each of which costs a successor a request.
@@ -71,6 +74,7 @@ class Upkeep:
         self._freeing = Freeing(leader, self._retention, self._save_checkpoint)
         self.bytes_s = 0
         self.uncheckpointed_bytes = 0
+        self.holders: tuple[RetentionHolder, ...] = ()
         self._cursor_lag = 0  # in entries
         self._said = ""  # the last error logged by _save, so that it is not logged again
         self._count_sessions(None)
@@ -175,8 +179,9 @@ class Upkeep:
             if leader.counts.messages_s:
                 leader.context.archive_budget.note_producer(leader.runtime.monotonic_ms() + LOOK_MS)
             await leader.context.quotas.count_stored_bytes(
-                leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
-            )
+                leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us,
+                leader.subscriptions.lowest,
+            )  # fmt: skip
             self._save_if_due()
 
     def _hurry(self) -> None:
@@ -191,7 +196,7 @@ class Upkeep:
             self._saving = leader.runtime.spawn(self._save(), f"checkpoint of {leader.name}")
 
     async def _tend_subscriptions(self) -> None:
-        """Finish the migration of the subscriptions to the log, and measure their lag."""
+        """Finish the migration of the subscriptions to the log, and measure what they hold."""
         leader, subscriptions = self._leader, self._leader.subscriptions
         needs_positions = not leader.counts.is_silent
         while True:
@@ -200,6 +205,7 @@ class Upkeep:
                 if needs_positions:
                     await subscriptions.load()
                     needs_positions = False
+                self.holders = tuple((await find_holders(leader))[:NAMED_HOLDERS])
             except (WoodpeckerError, Refused) as error:
                 if leader.refusal is None:
                     _log.warning("%s: cannot read or migrate subscriptions: %s", leader.name, error)

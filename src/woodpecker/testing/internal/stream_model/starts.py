@@ -124,7 +124,7 @@ class StartModel(Model[State]):
 
     def _cutting(self, state: State) -> Iterator[tuple[Any, State]]:
         subscribed = state.subscribed if self.rules.respects_holds else None
-        expiry = with_holds(_folded(()), VCID, Expiry(tick=NOW), subscribed=subscribed, held_tick=0)
+        expiry = with_holds(_folded(()), VCID, Expiry(tick=NOW), subscribed=subscribed)
         for offset in range(1, len(MESSAGES) + 1):
             yield ("a user deletes below", offset), state._replace(log=(*state.log, offset))
             if state.expiring is None and expiry.covers(cut_at(offset), last_tick=0):

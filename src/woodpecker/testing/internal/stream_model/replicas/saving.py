@@ -63,7 +63,7 @@ class SavingModel(Model[State]):
     keep: int = 1
     is_restored: bool = False
     notices_restore: bool = True
-    expires_to: Seqs = (0, 0)  # the subscription stops holding after seven days
+    expires_to: Seqs = (0, 0)  # the subscription is deleted, or a trim is forced
     steps: tuple[str, ...] = (BEGIN, UPLOAD, LIST, READ, CHECK, RELEASE)
     backup_steps: tuple[str, ...] = ()
     listed: Callable[..., Kept | None] = rules.listed
