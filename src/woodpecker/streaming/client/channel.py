@@ -590,7 +590,8 @@ class Channel(ChannelAdmin):
             max_deliveries: A message that fails this many times becomes a dead letter. The
                 default is 0, which means no limit.
             dead_letters: The channel for dead letters, which is created if it is missing. The
-                default is ``""``, which drops them.
+                default is this channel's name followed by ``.dead-letters``. With ``""``, they are
+                dropped.
             ordered: With ``"key"``, the messages of each key are delivered one after another. This
                 cannot change.
             prefetch: How many messages this worker fetches ahead. With None, the number adapts to
