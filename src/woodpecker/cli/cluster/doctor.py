@@ -21,6 +21,9 @@ def doctor(ctx: typer.Context) -> None:
 
     If the store has a service, this shows its mode and the findings of `status`, which do not
     change the exit code. The command does not create a store.
+
+    If WOODPECKER_STREAMING_ADDRESS is set, it also tests the service at that address, and tests a
+    store only if you name one.
     """
     from woodpecker.cli.cluster.examine import advise, examine, url_of
     from woodpecker.cli.cluster.status import need_lines
@@ -28,10 +31,11 @@ def doctor(ctx: typer.Context) -> None:
     session: Session = ctx.obj
     found = run(examine(session))
     advice, needs = advise(session, found), found.service.get("needs", [])
+    store = url_of(session) if session.has_store else None
     if session.is_json:
         print_json(
             {
-                "store": url_of(session),
+                "store": store,
                 "usable": found.is_usable,
                 "checks": found.checks,
                 "figures": found.figures,
@@ -40,7 +44,7 @@ def doctor(ctx: typer.Context) -> None:
             }
         )
     else:
-        print(url_of(session))
+        print(store or session.config["streaming.address"])
         for check in found.checks:
             print(f"  {MARKS[check.ok]}  {check.name:<18}  {check.detail}")
         print(advice, *need_lines(needs), sep="\n")

@@ -38,10 +38,11 @@ from woodpecker.streaming.metadata.stamps import stamps_of
 
 NODE_TIMEOUT_MS = 3_000
 SERVICE_TIMEOUT_S = 15
+ADDRESS_TIMEOUT_S = 5.0
 
 
 def url_of(session: Session) -> str:
-    """The store's URL without secrets. Raises: InvalidRequest."""
+    """The store's URL without secrets. Raises: InvalidRequest. NotFound: none is selected."""
     if session.store.startswith(SCHEME):
         return SCHEME + ",".join(nodes_of(session.store))
     return parse_store_url(as_url(session.store)).url
@@ -52,10 +53,18 @@ async def examine(session: Session) -> Findings:
     found = Findings()
     _examine_secrets(session, found)
     await _examine_issuer(session, found)
+    if session.has_store:
+        await _examine_place(session, found)
+    if (given := session.config.text("streaming.address")) is not None:
+        await _examine_addresses(session, given, found)
+    return found
+
+
+async def _examine_place(session: Session, found: Findings) -> None:
     if session.store.startswith(SCHEME):
         await _examine_nodes(session, found)
         await _examine_store(session, found)
-        return found
+        return
     settings = parse_store_url(as_url(session.store))
     if settings.scheme != "file":
         await _examine_objects(session, as_url(session.store), found, is_network_store=True)
@@ -64,7 +73,7 @@ async def examine(session: Session) -> Findings:
         path = Path(settings.path)
         scratch = await run_limited(str(path), lambda: probe_directory(path, found))
         if scratch is None:
-            return found
+            return
         try:
             probe_syncs(scratch, found)
             is_far = not is_local(path)
@@ -72,7 +81,28 @@ async def examine(session: Session) -> Findings:
         finally:
             shutil.rmtree(scratch, ignore_errors=True)
     await _examine_store(session, found)
-    return found
+
+
+async def _examine_addresses(session: Session, given: str, found: Findings) -> None:
+    """Send each address a request, as the commands for channels do. One that works is enough."""
+    from woodpecker.app.dialing import service_addresses
+    from woodpecker.cli.common.stream_session import client_of
+
+    addresses, access = service_addresses(given), session.access
+
+    async def trouble_with(address: str) -> str:
+        try:
+            async with client_of([address], access, ADDRESS_TIMEOUT_S) as client:
+                await client.list_channels("-")  # No name begins so, and any user may ask.
+        except WoodpeckerError as error:
+            return f"{error.code}: {error}"
+        return ""
+
+    troubles = await asyncio.gather(*map(trouble_with, addresses))
+    for address, trouble in zip(addresses, troubles, strict=True):
+        found.add(address, ok=None if trouble else True, detail=trouble or "serves this client")
+    detail = f"the service works at {troubles.count('')} of {counted(len(addresses), 'address')}"
+    found.add("streaming.address", ok=not all(troubles), detail=detail)
 
 
 def _examine_secrets(session: Session, found: Findings) -> None:
@@ -209,6 +239,8 @@ def advise(session: Session, found: Findings) -> str:
     if not found.is_usable:
         bad = [check.name for check in found.checks if check.ok is False]
         return f"Not usable: {', '.join(bad)}."
+    if not session.has_store:
+        return "The service works. To test its store too, select it with --store."
     figures = found.figures
     if session.store.startswith(SCHEME):
         return (

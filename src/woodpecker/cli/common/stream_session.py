@@ -33,26 +33,30 @@ def with_streaming(
     """Run ``work`` with an open client. Raises: Unavailable: no service is on record, or it does not answer."""
 
     async def main() -> T:
-        from woodpecker.app.streaming import connect
-        from woodpecker.streaming.client.client import TIMEOUT_S
-
-        addresses, access = await way_to_service(session)
-        async with connect(
-            addresses,
-            timeout_s=TIMEOUT_S if timeout_s is None else timeout_s,
-            secret=access.secret or None,
-            tls_ca=access.tls_ca,
-            tls_cert=access.tls_cert,
-            tls_key=access.tls_key,
-            key=access.key or None,
-            token=access.token or None,
-            token_file=access.token_file,
-        ) as client:
+        async with client_of(*await way_to_service(session), timeout_s) as client:
             return await _telling(
                 work(client), client.environment.routing, is_named=_is_named(session)
             )
 
     return run(main())
+
+
+def client_of(addresses: list[str], access: Access, timeout_s: float | None) -> StreamingClient:
+    """Return a client of the service at these addresses, which is not open yet."""
+    from woodpecker.app.streaming import connect
+    from woodpecker.streaming.client.client import TIMEOUT_S
+
+    return connect(
+        addresses,
+        timeout_s=TIMEOUT_S if timeout_s is None else timeout_s,
+        secret=access.secret or None,
+        tls_ca=access.tls_ca,
+        tls_cert=access.tls_cert,
+        tls_key=access.tls_key,
+        key=access.key or None,
+        token=access.token or None,
+        token_file=access.token_file,
+    )
 
 
 def with_admin(session: Session, work: Callable[[AdminClient], Awaitable[T]]) -> T:
