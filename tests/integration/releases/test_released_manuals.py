@@ -44,6 +44,12 @@ EXAMPLES = [
 ]
 # The changelog's upgrade steps, as replacements in that tree: the file, the old text and the new.
 UPGRADE_STEPS = [
+    ("docs/reference/sinks.md", "coalesce(total, ", "coalesce(total_long, "),
+    (
+        "tests/integration/iceberg/test_sink_widening.py",
+        '"total", "total_double"',
+        '"total_long", "total_double"',
+    ),
     ("tests/docs/test_recovery.py", 'delete orders"', 'delete orders --yes"'),
 ]
 
