@@ -1,10 +1,11 @@
-"""Tells the names of local files from URLs, which the system would take for odd relative paths."""
+"""Guards against mistakes in the files that users name: a URL for a path, or a huge file."""
 
 from __future__ import annotations
 
 import os
 import re
 from pathlib import Path
+from typing import BinaryIO
 
 from woodpecker.errors import InvalidRequest
 
@@ -31,3 +32,20 @@ def local_path(path: str | os.PathLike[str], what: str) -> Path:
     if scheme := scheme_of(path):
         raise InvalidRequest(f"{what} needs a local path, not a URL ({scheme}://...)")
     return Path(path)
+
+
+def read_small(source: Path | BinaryIO, what: str, most_mib: int = 1) -> bytes:
+    """Read a file or stream that must fit into memory, such as a key.
+
+    Raises: InvalidRequest, which begins with ``what``: it is too large. OSError.
+    """
+    if isinstance(source, Path):
+        with source.open("rb") as file:
+            return read_small(file, what, most_mib)
+    data = source.read((most_mib << 20) + 1)
+    if len(data) > most_mib << 20:
+        raise InvalidRequest(
+            f"{what} is larger than {most_mib} MiB, which is too large for its purpose: check "
+            "that it is the right file"
+        )
+    return data

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from woodpecker.core.text import decode_loosely
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import read_small
 
 CERTIFICATE, PRIVATE_KEY = "CERTIFICATE", "PRIVATE KEY"
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----")
@@ -19,6 +20,7 @@ _SPACE = re.compile(r"\\[rn]|\s")
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+=*")
 _DER = (b"\x30\x80", b"\x30\x81", b"\x30\x82", b"\x30\x83")
 _COLUMNS = 64
+_LARGEST_MIB = 16  # The bundle of all public authorities has a quarter of one.
 
 
 def read_pem(path: str | Path, setting: str, kind: str) -> bytes:
@@ -60,7 +62,7 @@ def openssl_file(path: Path, setting: str, kind: str) -> Iterator[str | Path]:
 
 def _read(path: str | Path, setting: str) -> bytes:
     try:
-        return Path(path).read_bytes()
+        return read_small(Path(path), f"{setting}={path}", _LARGEST_MIB)
     except OSError as error:
         raise InvalidRequest(f"{setting}={path} cannot be read: {error.strerror}") from error
 

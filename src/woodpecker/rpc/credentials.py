@@ -15,6 +15,7 @@ from woodpecker.core.invalid_option import using_option
 from woodpecker.core.text import decode_loosely, decode_secret, lines_of_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
+from woodpecker.host.local_paths import read_small
 from woodpecker.lazy_dataclasses import dataclass
 
 PathLike = str | os.PathLike[str]
@@ -158,7 +159,8 @@ def _given_key(given: str | None) -> str:
 
 def read_secret(path: Path) -> bytes:
     """Read the secret from a file. Raises: InvalidRequest: it is empty or too long. OSError."""
-    return _usable(decode_secret(path.read_bytes()), f"secret_file={path}")
+    source = f"secret_file={path}"
+    return _usable(decode_secret(read_small(path, source)), source)
 
 
 def read_key(path: Path) -> str:
@@ -167,7 +169,8 @@ def read_key(path: Path) -> str:
     Raises: InvalidRequest: it holds no key, or something else besides. OSError.
     """
     source = f"key_file={path}"
-    lines = [line for line in lines_of_text(decode_loosely(path.read_bytes())) if line[0] != "#"]
+    text = decode_loosely(read_small(path, source))
+    lines = [line for line in lines_of_text(text) if line[0] != "#"]
     key = _key(setting_of("\n".join(lines)), source)
     return _usable(key.encode(), source).decode()
 

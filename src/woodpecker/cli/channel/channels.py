@@ -27,6 +27,7 @@ from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with
 from woodpecker.cli.common.times import whole_seconds
 from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.host.local_paths import read_small
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel as ClientChannel
@@ -157,7 +158,8 @@ def create(
     )
     is_one = len(names) == 1 and names != ["-"]
     if names == ["-"]:
-        names = lines_of_text(decode_text(sys.stdin.buffer.read(), "the list of names"))
+        what = "the list of names"
+        names = lines_of_text(decode_text(read_small(sys.stdin.buffer, what, 16), what))
 
     wanted: dict[str, Any] = {
         "retention_age_s": retention_age_s,

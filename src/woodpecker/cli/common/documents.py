@@ -15,11 +15,13 @@ from woodpecker.errors import InvalidRequest
 
 LONGEST_BYTES = 2 * MAX_PAYLOAD_BYTES  # the largest payload in base64, with room for the rest
 DEEPEST = 500  # Python's own limit differs by version, and by who calls
+_TOO_DEEP = f"it is nested more than {DEEPEST} levels deep"
 _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|["\[\]{}]', re.DOTALL)
 _IN_STRING = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _NOT_A_NUMBER = re.compile(rb"NaN|Infinity")
 _AT_BYTE = re.compile(r"\(byte (\d+)\)")
 _BLANK = b" \t\r\n" + BOM_UTF8
+_ARRAY = re.compile(rb"[%s]{0,1024}\[" % _BLANK)
 _BETWEEN = b" \t\r\n,"
 
 
@@ -32,8 +34,8 @@ class Document(NamedTuple):
 
 def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
     """One JSON value. Raises: ValueError: it is none, or nested beyond reason."""
-    if data.count(b"[") + data.count(b"{") > DEEPEST and _depth(data) > DEEPEST:
-        raise ValueError(f"it is nested more than {DEEPEST} levels deep")
+    if data.count(b"[") + data.count(b"{") > DEEPEST and _is_too_deep(data):
+        raise ValueError(_TOO_DEEP)
     try:
         return msgspec.json.decode(data)
     except RecursionError:
@@ -63,15 +65,16 @@ def _refuse_other_encodings(data: bytes) -> None:
         raise ValueError(f"the byte 0x{wrong:02x} is not UTF-8; save the input as UTF-8") from None
 
 
-def _depth(data: bytes) -> int:
-    depth = deepest = 0
+def _is_too_deep(data: bytes) -> bool:
+    depth = 0
     for token in _TOKEN.finditer(data):
         if token[0] in (b"{", b"["):
             depth += 1
-            deepest = max(deepest, depth)
+            if depth > DEEPEST:
+                return True
         elif token[0] in (b"}", b"]"):
             depth -= 1
-    return deepest
+    return False
 
 
 def text_pairs(found: Mapping[str, Any], name: str) -> list[tuple[str, str]]:
@@ -115,8 +118,11 @@ class Documents:
         self._pending += data
         has_line = is_end or b"\n" in data
         is_too_long = len(self._pending) > LONGEST_BYTES
-        if not self._by_lines and self._brackets is None and (has_line or is_too_long):
-            self._decide(is_forced=is_end or is_too_long)
+        if not self._by_lines and self._brackets is None:
+            # An array need not wait for the end of its first line, which may never come.
+            is_forced = is_end or is_too_long or _ARRAY.match(self._pending) is not None
+            if is_forced or has_line:
+                self._decide(is_forced=is_forced)
         if self._brackets is not None:
             return self._brackets.cut(self._pending, is_end=is_end)
         found = self._lines(is_end=is_end) if self._by_lines and has_line else []
@@ -175,6 +181,8 @@ class _Brackets:
                         self._is_array, done = True, at + 1
                         continue
                 self._depth += 1
+                if self._depth > DEEPEST:
+                    raise InvalidRequest(f"the JSON that begins on line {self._line}: {_TOO_DEEP}")
             elif self._depth == 0:
                 done = self._skip(data, done, at) + 1
                 self._is_array = False

@@ -19,6 +19,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import read_small
 from woodpecker.host.system import refuse_on_windows
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -170,7 +171,7 @@ def metadata_for(ctx: typer.Context, *, nodes: int | None = None) -> str | None:
 def read_file(path: Path) -> str:
     """A report written before. Raises: InvalidRequest."""
     try:
-        return decode_text(path.read_bytes(), str(path))
+        return decode_text(read_small(path, str(path), 64), str(path))
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
 
