@@ -6,6 +6,7 @@ this store are only checked for damage.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Container, Iterable, Mapping
 from itertools import chain, repeat
 
@@ -16,7 +17,7 @@ from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.client.snapshot_checks import ADVICE, REPLACED_TRIES
 from woodpecker.core import channel_snapshots, snapshots
 from woodpecker.core.channel_snapshots import NOTHING, Head, Listing, Owner, Place
-from woodpecker.errors import Corrupt, Unavailable
+from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.history import History
@@ -27,6 +28,8 @@ from woodpecker.streaming.core.values import PartitionId, Position
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep import checkpoints
 from woodpecker.streaming.node.upkeep.forks import load_history
+
+_log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,6 +107,58 @@ class Channels:
             return None
         count = self._counts.get(first, 1) if owner.is_whole else 1
         return [self._bounds.get(partition_name(first, number)) for number in range(count)]
+
+
+class NeededLogs:
+    """Finds the logs of snapshots that trimmed channels need, and that a backup lacks [C1074].
+
+    Only a replica's subscription shows that a channel has snapshots, and in which log.
+    """
+
+    def __init__(self) -> None:
+        self._created_ticks: dict[str, int] = {}
+        self._holds: list[tuple[str, str]] = []  # a trimmed partition, and a subscription of it
+        self._listed: set[tuple[str, int]] = set()
+
+    def add_partitions(self, fold: Fold) -> None:
+        """Note the partitions of one log."""
+        for vcid, one in fold.vchannels.items():
+            self._created_ticks[one.name] = one.tick
+            names = [x for _, x in fold.subscriptions.keys_of(vcid) if channel_snapshots.logs_in(x)]
+            if names and stored_start(fold, vcid, max(one.seq, one.trim_before)).offset:
+                self._holds += [(one.name, name) for name in names]
+
+    def add_listings(self, log: str, listings: Iterable[Listing]) -> None:
+        """Note the lists of snapshots that a log has."""
+        self._listed |= {(x.owner.subscription_in(log), x.owner.created_tick) for x in listings}
+
+    async def problems(self, env: Environment) -> list[NotFound]:
+        """Return an error for each log of this store that lacks snapshots, and warn of other logs."""
+        lacking: dict[str, set[str]] = {}
+        for partition, subscription in self._holds:
+            first = partition.rpartition(":")[0]
+            ticks = self._created_ticks[partition], self._created_ticks.get(first)
+            if all((subscription, tick) not in self._listed for tick in ticks):
+                channel = first if first in self._created_ticks else partition
+                lacking.setdefault(subscription, set()).add(channel)
+        problems = []
+        for subscription, channels in sorted(lacking.items()):
+            channel, names = min(channels), channel_snapshots.logs_in(subscription)
+            others = f" and {len(channels) - 1:,} more" * (len(channels) > 1)
+            needs = f"the snapshots that the trimmed channel {channel!r}{others} cannot do without"
+            # A deleted log keeps its manifest for 30 days.
+            here = [name for name in names if (await env.catalog.load(name)).manifest is not None]
+            if not here:
+                _log.warning("back up log %r of another store too: it has %s", names[0], needs)
+                continue
+            problems.append(
+                NotFound(
+                    f"log {here[0]!r} was deleted, or lacks {needs}: restore it from an earlier "
+                    "backup, or save a snapshot from a replica that is still running. If the replica "
+                    f"is no longer used, run `woodpecker subscription delete {channel} {subscription}`"
+                )
+            )
+        return problems
 
 
 async def read_channels(env: Environment) -> Channels:

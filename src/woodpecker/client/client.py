@@ -145,10 +145,10 @@ class Client:
             force: Delete the log without fencing its last writer. Use this if that writer's host is
                 gone. If the writer is still running, a few of its appends may be acknowledged but
                 never be readable. ``force`` also allows deleting a log in which a service keeps its
-                data.
+                data, or the replica of a channel its snapshots.
         Raises:
             NotFound: There is no such log.
-            InvalidRequest: A service keeps its data in the log.
+            InvalidRequest: A service keeps its data in the log, or a channel's replica its snapshots.
             Fenced: Another client opened a writer during the call. Try again.
             Unavailable: The store is unreachable.
         """

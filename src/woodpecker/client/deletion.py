@@ -11,8 +11,9 @@ from __future__ import annotations
 import contextlib
 import logging
 
+from woodpecker.client.channel_snapshots import listings_in
 from woodpecker.client.collect import file_ref, file_store, item_of
-from woodpecker.client.cursor import cursors_of
+from woodpecker.client.cursor import cursors_of, ordinary_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.held_deletions import leave_for_holders
 from woodpecker.client.holds import is_held
@@ -25,11 +26,13 @@ from woodpecker.core.commands import BuryLog, Ownership, RemoveGrave
 from woodpecker.core.manifest import Grave, Manifest
 from woodpecker.core.retention import clocks_agree
 from woodpecker.core.service_logs import check_free
+from woodpecker.core.snapshots import CURSOR_PREFIX
 from woodpecker.core.staleness import is_reservation
 from woodpecker.errors import (
     Conflict,
     Corrupt,
     Fenced,
+    InvalidRequest,
     NotFound,
     Unavailable,
     WoodpeckerError,
@@ -53,14 +56,14 @@ async def delete_log(
     call or run ``gc``.
 
     Args:
-        force: skip fencing, and the checks for a service and for old metadata. A person must decide
-            this, because a running writer may keep acknowledging entries, which are lost, until it
-            next reads the metadata.
+        force: skip fencing, and the checks for a service, snapshots and old metadata. A person
+            must decide this, because a running writer may keep acknowledging entries, which are
+            lost, until it next reads the metadata.
         log_id: delete the log only if it has this id.
     Raises:
         NotFound: there is no such log.
         Unavailable: the OPEN segment cannot be fenced from here. ``force`` skips that step.
-        InvalidRequest: a service uses the log.
+        InvalidRequest: a service uses the log, or it has snapshots of channels.
         OutcomeUnknown: repeat the call.
         Also the errors of opening a writer.
     """
@@ -70,6 +73,7 @@ async def delete_log(
     if not force:
         check_free(manifest)
         await env.staleness.check_in_use(manifest)
+        await _check_no_channel_needs(env, manifest)
     await _bury(env, manifest, force=force)
     env.observer.event(Event.DELETED, log=name)
     try:
@@ -78,6 +82,24 @@ async def delete_log(
         # the log is deleted; only its objects still take up room
         _log.warning("log %s is deleted; its objects are removed later: %s", name, error)
         env.hub.work(name)
+
+
+async def _check_no_channel_needs(env: Environment, manifest: Manifest) -> None:
+    """Raise InvalidRequest if a log lists snapshots of a channel's replica [C1073].
+
+    Only the service knows whether that channel is trimmed, and it may be in another store.
+    """
+    cursors = () if manifest.deleting else await ordinary_cursors(env, manifest.log_id)
+    if not (owners := [one.owner for one in listings_in(cursors) if one.kept]):
+        return
+    name, others = manifest.name, f" and of {len(owners) - 1:,} more" * (len(owners) > 1)
+    raise InvalidRequest(
+        f"log {name!r} was not deleted, because it has the snapshots of {owners[0]}{others}, which "
+        "are the only copy of what their channels have trimmed. To get older snapshots back, "
+        f"restore the log under another name with `woodpecker restore PLACE --log {name}=NEW`. If "
+        f"a replica is no longer used, run `woodpecker cursor delete {name} "
+        f"{CURSOR_PREFIX}{owners[0].name} --force`. To lose them all, force the deletion"
+    )
 
 
 async def finish_deletions(env: Environment, name: str) -> int:

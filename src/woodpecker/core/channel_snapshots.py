@@ -24,6 +24,7 @@ unless a restore has cut that off.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import field
 from hashlib import sha256
@@ -113,6 +114,18 @@ def short_name(name: str) -> str:
     if len(name) <= NAME_CHARS:
         return name
     return f"{name[: NAME_CHARS - 17]}~{sha256(name.encode()).hexdigest()[:16]}"
+
+
+def logs_in(subscription: str) -> list[str]:
+    """Return the logs that a result of ``Owner.subscription_in`` may name, the likeliest first.
+
+    The names of replicas and logs may contain its separators.
+    """
+    if not subscription.startswith("replica."):
+        return []
+    rests = [subscription[at + 1 :] for at, char in enumerate(subscription) if char == "@"]
+    names = (name for rest in reversed(rests) for name in (re.sub(r":[0-9]+\Z", "", rest), rest))
+    return [name for name in dict.fromkeys(names) if name[:1].isalnum()]
 
 
 def head_name(name: str, snapshot: Snapshot) -> str:

@@ -93,7 +93,7 @@ async def test_plain_logs_are_copied_as_they_were_at_the_beginning(hold, monkeyp
     async def copy_plain(copier, name, target):
         if name == "jobs":
             await (await jobs.cursor("worker")).commit(3)
-            await jobs.trim(3, hold=hold)
+            await jobs.trim(3, force=not hold)
             await here.store.run_background()
         return await plain(copier, name, target)
 

@@ -150,7 +150,9 @@ def advice(kind: str, old: str, count: int | None, newer: int = 0) -> str:
     lost = f"all its {many}" if count is None else f"its {count:,} {one if count == 1 else many}"
     lost += f" ({newer:,} newer than the backup)" if newer else ""
     lost += "" if kind == "log" else ", their messages"
-    rest = "its cursors and objects" if kind == "log" else "the positions of its consumers"
+    rest = "the positions of its consumers"
+    if kind == "log":
+        rest = "its cursors and objects, which include the snapshots of all replicas in it"
     return (
         f"Restore under another name with --{kind} {old}=NAME. If you delete it first instead, "
         f"you lose {lost} and {rest}, and get back only what this backup has"

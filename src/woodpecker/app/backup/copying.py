@@ -31,7 +31,7 @@ from woodpecker.app.backup.locating import refuse_inside_store
 from woodpecker.app.backup.planning import Plan, SplitMeanwhile, planning
 from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.backup.records import layout_of
-from woodpecker.app.replica_checks import Channels, is_overtaken, stranded
+from woodpecker.app.replica_checks import Channels, NeededLogs, is_overtaken, stranded
 from woodpecker.client.channel_snapshots import listings_in
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
@@ -177,6 +177,7 @@ async def _copy_once(
     if problems and not logs:
         raise as_one("nothing could be backed up", problems)
     problems += plan.damage + copier.problems
+    problems += await copier.needed_logs.problems(client.environment)
     contents = {plan.pchannels[name]: copy.contents for name, copy in copier.copies.items()}
     for name, copy in copier.copies.items():
         pchannel = plan.pchannels[name]
@@ -249,12 +250,14 @@ class _Copier:
     Attributes:
         copies: those of the pchannels, by the name of the log.
         problems: what is wrong with the logs that were copied.
+        needed_logs: the logs of snapshots that the channels at the cut need.
         short_logs: as in ``Backup``. A restore of one channel finds damage in an archive by itself.
     """
 
     def __init__(self, client: Client, plan: Plan) -> None:
         self.copies: dict[str, _Copy] = {}
         self.problems: list[WoodpeckerError] = []
+        self.needed_logs = NeededLogs()
         self.short_logs: list[str] = []
         self._env = seeing_deleted(client.environment)
         self._records = StreamRecords(self._env.catalog.store, self._env.runtime)
@@ -299,6 +302,7 @@ class _Copier:
             problems.append(overtaken(name, TRIMMED))
         if self._channels is not None:
             listings = listings_in(snapshot.cursors)
+            self.needed_logs.add_listings(name, listings)
             problems += await _check_replicas(log, listings, self._channels, output.digests)
         self.problems += problems
         self.short_logs += [name] if problems else []
@@ -361,9 +365,11 @@ class _Copier:
         # After a restore, ``has_archive`` is missing until the log gets a leader.
         has_slices = (await self._checkpoints_of(log)).has_archive or any(r.copied for r in refs)
         is_needed = has_slices or self._channels is not None
-        fold = await fold_at(log, plan.end, refs, self._env.runtime) if is_needed else Fold()
-        if fold is None:
+        fold = await fold_at(log, plan.end, refs, self._env.runtime)
+        if fold is None and is_needed:
             return None
+        fold = fold or Fold()
+        self.needed_logs.add_partitions(fold)
         if self._channels is not None:
             await self._channels.add(log, fold)
         self._checks.add(self._plan.pchannels[log.name], fold)

@@ -335,7 +335,8 @@ def delete(
         bool,
         typer.Option(
             "--force",
-            help="Delete the log even if its writer cannot be fenced or a service uses it.",
+            help="Delete the log even if its writer cannot be fenced, a service uses it, or it has "
+            "the snapshots of channels' replicas.",
         ),
     ] = False,
     yes: Yes = False,

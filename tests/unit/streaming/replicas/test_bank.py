@@ -163,7 +163,7 @@ class Day:
         while self.machines:
             self.machines.popitem()[1].kill()
         await self.cluster.client.delete_channel("rows")
-        await store.delete_log("saved")
+        await store.delete_log("saved", force=True)
         await bring_back(site, SimpleNamespace(native=self.cluster.client), "rows", logs=["saved"])
         self.acknowledged = kept
         await self.open()

@@ -23,7 +23,7 @@ from tests.unit.streaming.replicas.kit import (
 
 import woodpecker as wp
 from woodpecker.streaming.client.read.consumer import Consumer
-from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 
@@ -164,3 +164,40 @@ async def test_a_backup_whose_only_fitting_snapshot_is_damaged_is_not_good(tmp_p
         await damage(db, 2)
         with pytest.raises(wp.Corrupt, match="replica 'state' of channel 'rows' cannot start"):
             await back_up(db.store, tmp_path)
+
+
+@pytest.mark.parametrize("partition", [None, 0, 1])
+@pytest.mark.parametrize("is_recreated", [False, True])
+@on_virtual_time
+async def test_a_backup_without_the_snapshots_of_a_trimmed_channel_is_not_good(
+    is_recreated, partition, tmp_path
+):
+    async with database() as db:
+        rows = db.rows if partition is None else db.rows.partition(partition)
+        async with Rows().of(rows, db.saved, keep_snapshots=1, trim=True) as replica:
+            await write_round(db, "a", replica)
+            await replica.snapshot()
+        await back_up(db.store, tmp_path / "whole")
+        await db.store.delete_log("saved", force=True)
+        if is_recreated:
+            await db.store.create_log("saved")
+        with pytest.raises(wp.NotFound, match="incomplete: log 'saved' was deleted") as caught:
+            await back_up(db.store, tmp_path / "lacking")
+        *_, channel, subscription = str(caught.value).split("`")[1].split()
+        await (await db.client.open_channel(channel)).delete_subscription(subscription)
+        await back_up(db.store, tmp_path / "given up")
+
+
+@on_virtual_time
+async def test_a_backup_needs_no_snapshots_of_a_whole_channel_and_names_those_elsewhere(
+    tmp_path, caplog
+):
+    async with database() as db, wp.connect("memory://", runtime=VirtualRuntime()) as other:
+        await with_snapshots(db, "ab", trim=False)
+        await db.store.delete_log("saved", force=True)
+        await back_up(db.store, tmp_path / "untrimmed")
+        await db.rows.delete_subscription(HOLD)
+        db.saved = await other.create_log("far")
+        await with_snapshots(db, "cd")
+        await back_up(db.store, tmp_path / "trimmed")
+        assert "back up log 'far' of another store too" in caplog.text

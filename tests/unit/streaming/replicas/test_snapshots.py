@@ -410,3 +410,14 @@ async def test_a_load_that_returns_its_state_ends_the_replica_before_it_saves():
                 db.rows, db.saved, load=lambda file: file.read(), snapshot_every=1, trim=True
             )
         assert await recovered(db) == "a0 a1 b0 b1 c0 c1"
+
+
+@on_virtual_time
+async def test_a_log_with_snapshots_of_a_channel_is_deleted_only_by_force():
+    async with database() as db:
+        await with_snapshots(db, "ab")
+        with pytest.raises(wp.InvalidRequest, match=r"channel 'rows'.*under another name"):
+            await db.store.delete_log("saved")
+        assert await recovered(db) == "a0 a1 b0 b1"
+        await (await db.saved.cursor(CURSOR)).delete()
+        await db.store.delete_log("saved")

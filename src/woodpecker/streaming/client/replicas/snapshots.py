@@ -234,8 +234,9 @@ class Snapshots:
         faults = self._faults_in(found) or [f"log {self._log.name!r} has no snapshot of it"]
         advice = ADVICE if found.kept else f"check the replica's name, {ADVICE}"
         text = (
-            f"{self.owner} cannot start: {'; '.join([without_advice(gap), *faults])}: {advice} of both "
-            "the channel and that log"
+            f"{self.owner} cannot start: {'; '.join([without_advice(gap), *faults])}: {advice}. "
+            "If the channel was restored, restore that log from the same backup under another "
+            f"name (`--log {self._log.name}=NEW`), and pass the copy as snapshots="
         )
         damage = next((one for one in found.faults.values() if isinstance(one, Corrupt)), None)
         if damage is not None:
