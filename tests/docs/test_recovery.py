@@ -28,7 +28,7 @@ def test_lost_metadata(shell: Shell) -> None:
     assert found.splitlines() == ["paid", "packed", "shipped"]
 
 
-def test_old_metadata_is_read_with_a_warning_only_as_earlier_manuals_say(shell: Shell) -> None:
+def test_old_metadata_can_be_read_but_not_with_success(shell: Shell) -> None:
     shell.env["WOODPECKER_STORE"] = shell.text("/tmp/woodpecker-lost")
     shell.run("""
         woodpecker log create orders
@@ -38,9 +38,9 @@ def test_old_metadata_is_read_with_a_warning_only_as_earlier_manuals_say(shell: 
         rm $WOODPECKER_STORE/metadata.sqlite* && cp /tmp/woodpecker-old/* $WOODPECKER_STORE
     """)
     rescue = "WOODPECKER_READ_ONLY=true woodpecker read orders"
-    warning, entry = shell.run(f"{rescue} 2>&1").splitlines()
-    assert "may be missing" in warning and "woodpecker repair" in warning
-    assert entry == "paid"
+    entry, error, code = shell.run(f"{rescue} 2>&1 || echo $?").splitlines()
+    assert (entry, code) == ("paid", "14")
+    assert "older than the data" in error and "woodpecker repair" in error
     for refused in ("woodpecker read orders", f"{rescue} --follow"):
         assert "older than the data" in shell.run(refused, code=14)
 

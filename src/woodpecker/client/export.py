@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -41,8 +40,6 @@ OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
 Progress = Callable[[int, int], None]
 """A callback that periodically receives the number of entries done and the total."""
-
-_log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +84,14 @@ class Snapshot(Start):
 
     tail: int
     is_certain: bool = True
+
+    def uncertain_end(self, step: str) -> Unavailable:
+        """Return the error of a copy that is not ``is_certain``, which says to repeat ``step``."""
+        return Unavailable(
+            f"log {self.manifest.name!r} has lost its writer or too many replicas, so acknowledged "
+            f"entries from seq {self.tail} on may be missing: start its members or run "
+            f"`woodpecker log recover`, and {step} again"
+        )
 
 
 async def read_start(env: Environment, name: str, log_id: str) -> Start:
@@ -146,16 +151,22 @@ async def export_log(
     Retention waits until the export is over, unless the client is read-only [L33].
     Raises:
         NotFound: no such log. Corrupt: it is damaged. InvalidRequest: the path cannot be written.
-        Unavailable: a store does not answer, or the log was trimmed faster than it could be read.
+        Unavailable: a store does not answer, the log's end is not known, or it was trimmed faster
+            than it could be read.
     Cancellation: nothing is left behind. Only a killed process leaves ``<path>.part``.
     """
     output = FileOutput(local_path(path, "an export"))
     export = _Export(env, name, log_id, progress)
     async with output, holding(env, name, log_id):
-        report = await export.write(output, await take_snapshot(env, name, log_id))
+        snapshot = await take_snapshot(env, name, log_id)
+        if not snapshot.is_certain:
+            raise snapshot.uncertain_end("export it")
+        report = await export.write(output, snapshot)
+        # Such a copy must not replace an earlier export, which may have what the log has lost.
+        for damage in output.damage:
+            text = f"{damage}, so it is not exported: `woodpecker backup` copies all that is intact"
+            raise Corrupt(text, where=name)
         await output.finish()
-    for damage in output.damage:
-        _log.warning("%s, and so does its copy", damage)
     return report
 
 

@@ -475,7 +475,8 @@ class Log:
 
         Raises:
             InvalidRequest: The path cannot be written.
-            Corrupt: The log is damaged.
+            Corrupt: The log is damaged, or one of its replicas could not start from the copy.
+            Unavailable: Too few journals respond to tell where the log ends.
         """
         return await export_module.export_log(self._env, self.name, self.log_id, path)
 

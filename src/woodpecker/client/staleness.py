@@ -8,7 +8,6 @@ seal, trim or alter a log, or to open a segment without closing one, a recent se
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import OrderedDict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -30,8 +29,6 @@ RECENT_MS = staleness.RESTORE_MS
 # A log that has been forgotten only costs another search.
 REMEMBERED_LOGS = 32_768
 
-_log = logging.getLogger("woodpecker.reader")
-
 
 @dataclass(slots=True, kw_only=True)
 class _Known:
@@ -49,11 +46,13 @@ class StalenessGuard:
     """Checks the manifests of one client. Every check raises StaleMetadata or a store's error.
 
     Attributes:
-        only_warns: whether a check logs its error instead. Only a read-only client may set it.
+        defers: whether a check keeps its error in ``deferred`` instead, so that what the old
+            metadata knows can be read first. Only a read-only client may set it.
     """
 
     def __init__(self, env: Stores, pending: PendingNotes) -> None:
-        self.only_warns = False
+        self.defers = False
+        self.deferred: StaleMetadata | None = None
         self._env = env
         self._pending = pending
         self._known: OrderedDict[str, _Known] = OrderedDict()
@@ -96,7 +95,7 @@ class StalenessGuard:
             await search.in_buckets()
         await search.in_buffers()
         await self._conclude(manifest, search)
-        if search.may_have_switched and not search.is_conclusive and not self.only_warns:
+        if search.may_have_switched and not search.is_conclusive and not self.defers:
             self._of(manifest.name).checked_ms = None
             raise _unanswered(manifest.name)
 
@@ -257,11 +256,11 @@ class StalenessGuard:
         self._refuse(name, error)
 
     def _refuse(self, name: str, error: StaleMetadata) -> None:
-        if not self.only_warns:
+        if not self.defers:
             known = self._of(name)
             known.is_suspect, known.checked_ms = True, None
             raise error
-        _log.warning("the newest entries may be missing from %s", error)
+        self.deferred = error
 
     def _of(self, name: str) -> _Known:
         known = self._known.get(name)

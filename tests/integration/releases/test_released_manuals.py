@@ -50,6 +50,12 @@ UPGRADE_STEPS = [
         '"total", "total_double"',
         '"total_long", "total_double"',
     ),
+    (
+        "tests/docs/test_recovery.py",
+        'warning, entry = shell.run(f"{rescue} 2>&1")',
+        'entry, warning = shell.run(f"{rescue} 2>&1 || test $? = 14")',
+    ),
+    ("tests/docs/test_recovery.py", '"may be missing" in warning', '"older than" in warning'),
     ("tests/docs/test_recovery.py", 'delete orders"', 'delete orders --yes"'),
 ]
 

@@ -6,7 +6,10 @@ from dataclasses import replace
 import pytest
 from tests.unit.client.test_quorum_rolls import LOG, NAME, Site, a_site
 
+from woodpecker.client.export import export_log
+from woodpecker.client.export_output import FileOutput
 from woodpecker.client.reader_start import acknowledged_tail, tail
+from woodpecker.errors import Unavailable
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -55,4 +58,21 @@ async def test_it_warns_if_a_whole_quorum_is_unreachable(caplog, unreachable):
             site.cluster.network.cut("backup", node)
         assert await acknowledged_tail(other_process(site), NAME, LOG) == 1
         assert ("may lack acknowledged entries" in caplog.text) == (len(unreachable) == 2)
+        await writer.close()
+
+
+@on_virtual_time
+async def test_an_export_fails_if_a_whole_quorum_is_unreachable(monkeypatch, tmp_path):
+    async def nothing(*_):
+        pass
+
+    # Files are opened in a thread, which virtual time cannot wait for.
+    monkeypatch.setattr(FileOutput, "__aenter__", nothing)
+    async with a_site(3) as site:
+        writer = await site.writer()
+        await writer.append(b"a")
+        for node in ("n1", "n2"):
+            site.cluster.network.cut("backup", node)
+        with pytest.raises(Unavailable, match="entries from seq 1 on may be missing"):
+            await export_log(other_process(site), NAME, LOG, tmp_path / "orders.wal")
         await writer.close()

@@ -297,3 +297,15 @@ async def test_a_fenced_writer_is_told_what_to_do(mode, tmp_path):
         await write(await second.open_log("db"), 1)
         with pytest.raises(wp.Fenced, match="open a new writer, with standby=True"):
             await writer.append(b"2")
+
+
+@pytest.mark.deep
+async def test_an_export_without_an_intact_snapshot_fails_and_spares_the_earlier_one(tmp_path):
+    async with wp.connect(tmp_path / "store") as client:
+        await with_snapshots(log := await client.create_log("db"), 2)
+        await log.export(str(path := tmp_path / "db.wal"))
+        earlier = path.read_bytes()
+        await log.objects.delete(*[one.name for one in await log.objects.list()])
+        with pytest.raises(wp.Corrupt, match="lacks an intact snapshot of replica 'state'"):
+            await log.export(str(path))
+        assert path.read_bytes() == earlier

@@ -390,9 +390,4 @@ def _earliest(manifest: Manifest) -> int:
 def _problems_of(snapshot: Snapshot, output: Output) -> list[WoodpeckerError]:
     if snapshot.is_certain:
         return [*output.damage]
-    text = (
-        f"log {snapshot.manifest.name!r} has lost its writer or too many replicas, so acknowledged "
-        f"entries from seq {snapshot.tail} on may be missing: start its members or run "
-        "`woodpecker log recover`, and back up again"
-    )
-    return [Unavailable(text), *output.damage]
+    return [snapshot.uncertain_end("back up"), *output.damage]

@@ -110,8 +110,11 @@ def read(
     )
 
     async def work(client: Client) -> None:
-        # The manuals up to 0.3.0 rescue a log by reading it like this with old metadata.
-        client.environment.staleness.only_warns = bool(session.config["read_only"]) and not follow
+        # A log with old metadata is rescued like this, and the exit code says that it is not whole.
+        guard = client.environment.staleness
+        guard.defers = bool(session.config["read_only"]) and not follow
         await copy_out(client, request, sys.stdout.buffer)
+        if guard.deferred is not None:
+            raise guard.deferred
 
     session.with_client(work, reads=True)
