@@ -55,17 +55,14 @@ def consumed(cli, name, *options):
     return [json.loads(line) for line in lines]
 
 
-def test_a_second_source_of_keys_is_ignored_with_a_warning(cli, tmp_path):
+def test_a_second_source_of_keys_is_refused(cli):
     cli.ok("channel", "create", "twice")
-    (file := tmp_path / "input").write_text('{"id":"field"}')
-    for ignored, *words in (
-        ("--key", "--key", "flag", str(file)),
-        ("--key-from", "--key", "flag", "-m", "text"),
-        ("--key-from", "--format", "jsonl", "-m", '{"payload":"b","key":"line"}'),
+    for words in (
+        ("--key", "flag", "-m", '{"id":"field"}'),
+        ("--format", "jsonl", "-m", '{"payload":"b","key":"line"}'),
     ):
-        done = cli("produce", "twice", "--key-from", "id", *words)
-        assert done.exit_code == 0 and f"{ignored} has no effect" in done.stderr
-    assert [one["key"] for one in consumed(cli, "twice")] == ["field", "flag", "line"]
+        assert "--key-from" in cli.fails(3, "produce", "twice", "--key-from", "id", *words)
+    assert consumed(cli, "twice") == []
 
 
 def test_options_apply_to_messages_on_the_command_line(cli):

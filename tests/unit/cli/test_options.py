@@ -216,7 +216,7 @@ def test_append_says_how_many_timestamps_it_changed(cli, policy, changed, said):
 
 @pytest.mark.parametrize(
     ("encoding", "end", "said"),
-    [("utf-16", "\n", "UTF-16"), ("utf-8-sig", "\n", "byte-order mark"),
+    [("utf-8-sig", "\n", "byte-order mark"),
      ("utf-8", "\r\n", "carriage returns"), ("utf-8", "\r", "carriage returns")],
 )  # fmt: skip
 def test_lines_keep_what_an_editor_added_and_say_so(cli, encoding, end, said):
@@ -224,6 +224,14 @@ def test_lines_keep_what_an_editor_added_and_say_so(cli, encoding, end, said):
     cli.ok("log", "create", "x")
     assert said in cli("append", "x", "lines").stderr
     assert cli.ok("read", "x") == Path("lines").read_bytes()
+
+
+def test_utf_16_is_not_cut_into_lines(cli):
+    Path("lines").write_text("a\nb\n", encoding="utf-16")
+    cli.ok("log", "create", "x")
+    assert "iconv" in cli.fails(3, "append", "x", "lines")
+    cli.ok("append", "x", "lines", "--format", "raw")
+    assert cli.ok("read", "x", "--format", "raw") == Path("lines").read_bytes()
 
 
 def test_a_new_cursor_is_announced(cli):

@@ -9,7 +9,7 @@ import typer
 
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.formats import MessageFormat
-from woodpecker.cli.common.output import counted, print_json, warn
+from woodpecker.cli.common.output import counted, print_json
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.sources import one_source
 from woodpecker.cli.common.stream_session import with_streaming
@@ -106,7 +106,7 @@ def produce(
         source=one_source(file, message, "--message"),
         key=None if key is None else key.encode(errors="surrogateescape"),
         form=form,
-        key_from=_key_field(key, key_from, form, is_typed=bool(message)),
+        key_from=_key_field(key, key_from, form),
         type=type_,
         transaction=transaction,
         producer=producer,
@@ -119,20 +119,16 @@ def produce(
     _print(session, request, with_streaming(session, work))
 
 
-def _key_field(
-    key: str | None, key_from: str | None, form: MessageFormat, *, is_typed: bool
-) -> str | None:
-    """Return the field that gives the keys, if any, and warn of an option without effect."""
+def _key_field(key: str | None, key_from: str | None, form: MessageFormat) -> str | None:
+    """Return the field that gives the keys, if any. Raises: InvalidRequest: it would be ignored."""
     if form is MessageFormat.JSONL:
         if key_from not in (None, "key"):
-            warn('--key-from has no effect: with --format jsonl, each line gives its key as "key"')
+            text = 'with --format jsonl, each line gives its key as "key": leave out --key-from'
+            raise InvalidRequest(text)
         return None
-    if key is None or key_from is None:
-        return key_from
-    # Scripts for the first releases rely on this order.
-    ignored = "--key-from" if is_typed else "--key"
-    warn(f"--key and --key-from both set the key, so {ignored} has no effect: leave it out")
-    return None if is_typed else key_from
+    if key is not None and key_from is not None:
+        raise InvalidRequest("--key and --key-from both set the key: leave out one of them")
+    return key_from
 
 
 def _print(session: Session, request: ProduceOptions, done: Produced) -> None:

@@ -70,7 +70,7 @@ class Lines:
 
     def cut(self, chunk: bytes) -> list[bytes]:
         if not self._count and not self._open:
-            _warn_of_editor_bytes(chunk)
+            _check_editor_bytes(chunk)
         if b"\n" not in chunk:
             self._keep(chunk)
             return []
@@ -100,14 +100,14 @@ class Lines:
             self._open.append(part)
 
 
-def _warn_of_editor_bytes(start: bytes) -> None:
+def _check_editor_bytes(start: bytes) -> None:
     """Lines are stored byte for byte, including what an editor added without showing it."""
     if start.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) and start[2:4].count(0) == 1:
-        warn(
-            "the input looks like UTF-16, but lines are split and stored as bytes: convert it with "
-            "`iconv -f UTF-16 -t UTF-8`"
+        raise InvalidRequest(
+            "the input is UTF-16, whose lines would be cut in the middle of a character: convert it "
+            "with `iconv -f UTF-16 -t UTF-8`, or `append` its bytes with --format raw"
         )
-    elif start.startswith(BOM_UTF8):
+    if start.startswith(BOM_UTF8):
         warn("the input begins with a byte-order mark, which is stored as part of the first line")
     if start.partition(b"\n")[0].endswith(b"\r"):
         warn(
