@@ -179,7 +179,8 @@ def test_a_script_trims_past_snapshots_only_by_force_and_is_warned(cli):
     assert (held["trim_point"], held["held_by"]) == (10, "woodpecker.snapshots.state")
     assert b"snapshot of" in cli.ok("log", "describe", "db")
     assert all(one["stored_at_ms"] for one in cli.json("log", "describe", "db")["snapshots"])
-    assert "commit 10" in cli("cursor", "commit", "db", "woodpecker.snapshots.state", "11").stderr
+    assert "snapshots need" in cli.fails(3, "cursor", "commit", "db", held["held_by"], "11")
+    assert cli.json("cursor", "show", "db", held["held_by"])["position"] == 10
     for flags in (["--dry-run", "--force"], ["--force"]):
         done = cli("--output", "json", "log", "trim", "db", "--before", "21", *flags, "--yes")
         report = json.loads(done.stdout)

@@ -89,9 +89,9 @@ def commit(
         except NotFound:
             opened, is_new = await log.cursor(cursor, start=position_seq), True
         if cursor.startswith(CURSOR_PREFIX) and position_seq > opened.position:
-            warn(
-                f"cursor {cursor} keeps the entries that a replica's snapshots need, and retention "
-                f"may now remove them: to undo this, commit {opened.position}"
+            raise InvalidRequest(
+                f"cursor {cursor} keeps the entries that a replica's snapshots need, so only the "
+                "replica moves it forward: save a snapshot, or use `woodpecker log trim --force`"
             )
         if opened.position != position_seq:
             await opened.commit(position_seq)
