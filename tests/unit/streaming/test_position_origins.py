@@ -53,6 +53,14 @@ def test_strings_copies_and_pickles_keep_everything(position):
         assert found.origin == position.origin
 
 
+@on_virtual_time
+async def test_the_position_of_an_unpickled_message_names_its_partition():
+    async with a_channel(1) as (_, channel):
+        message = await anext(channel.consume())
+        assert pickle.loads(pickle.dumps(message)).position.origin == message.position.origin
+        assert message.position.origin is not None
+
+
 @dataclasses.dataclass(frozen=True)
 class Bookmark(Position):
     note: str = ""
