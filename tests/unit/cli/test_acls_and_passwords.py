@@ -156,3 +156,13 @@ def test_a_stored_user_whose_name_looks_like_a_group_keeps_it(cli):
     cli.ok("acl", "add", "Group:a", "write", "topic", "t")
     assert cli.json("user", "groups") == []
     assert cli.json("user", "list")[0]["grants"] == [{"right": "read", "names": "t"}]
+
+
+def test_a_later_user_of_the_same_name_inherits_no_permission(cli):
+    assert cli("user", "add", "ann").exit_code == 0
+    for words in ("ann read topic cards", "ann write topic cards --deny", "* read topic news"):
+        cli.ok("acl", "add", *words.split())
+    cli.ok("user", "remove", "ann")
+    assert cli("user", "add", "ann").exit_code == 0
+    left = {(one["user"], one["is_deny"]) for one in cli.json("acl", "list")}
+    assert left == {("ann", True), ("*", False)}

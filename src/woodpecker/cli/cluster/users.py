@@ -284,13 +284,15 @@ def remove(
 ) -> None:
     """Remove a user or one of their keys.
 
-    Clients that use the removed credentials are disconnected within seconds.
+    Clients that use the removed credentials are disconnected within seconds. A user's grants go
+    with them, and so do the ACLs that allow something to their name.
     """
     from woodpecker.streaming.core.access import users
 
     def decide(before: Rules) -> Rules:
         if key is None:
-            return users.without_user(before, name)
+            # A later user of this name, or a token with it, would have these permissions.
+            return users.without_allowances(users.without_user(before, name), name)
         return users.without_key(before, name, key)
 
     what = f"user {name}" if key is None else f"key {key} of user {name}"

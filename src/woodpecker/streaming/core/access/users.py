@@ -193,6 +193,12 @@ def without_user(rules: Rules, name: str) -> Rules:
     return replace(rules, users={n: user for n, user in rules.users.items() if n != name})
 
 
+def without_allowances(rules: Rules, name: str) -> Rules:
+    """Remove the ACLs that allow something to a user's name. Its denials are safer kept."""
+    kept = (acl for acl in rules.acls if acl.user != name or acl.is_deny)
+    return replace(rules, acls=tuple(kept))
+
+
 def group_named(rules: Rules, name: str) -> str:
     """Return the group that ``Group:NAME`` means, or "" for a user. Raises: InvalidRequest.
 
