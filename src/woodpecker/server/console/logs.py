@@ -13,7 +13,7 @@ from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Listing, Named, ReadingLog
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.messages import text_of
+from woodpecker.server.console.messages import KEPT_BYTES, text_of
 from woodpecker.streaming.auth import audit
 
 MOST_SEGMENTS = 500
@@ -91,6 +91,7 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
             tail=tail,
         )
     found: list[answers.Entry] = []
+    size_bytes = 0
     async with log.read(max(start, earliest), end=tail) as entries:
         async for entry in entries:
             found.append(
@@ -101,7 +102,8 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
                     **text_of("payload", entry.payload, asked.payload_bytes),
                 )
             )
-            if len(found) == asked.limit:
+            size_bytes += min(len(entry.payload), asked.payload_bytes)
+            if len(found) == asked.limit or size_bytes >= KEPT_BYTES:
                 break
     next_seq = found[-1].seq + 1 if found else tail
     return answers.Entries(entries=found, next=next_seq, is_end=next_seq >= tail)
