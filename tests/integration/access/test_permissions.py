@@ -828,6 +828,7 @@ async def tail(service, user):
 CHANNEL = f"/channels/{TOPIC}"
 HTTP = {
     "/login": (ANY_USER, http("/login", "POST")),
+    "/logout": (ANY_USER, http("/logout", "POST")),
     "/channels": (ANY_GRANT, http("/channels", shows=TOPIC)),
     "/channels/{name}": (READ, http(CHANNEL)),
     "/channels/{name}/messages": (READ, http(f"{CHANNEL}/messages")),

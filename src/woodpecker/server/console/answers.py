@@ -32,6 +32,10 @@ class Login(Answer):
     token: str
 
 
+class Logout(Answer):
+    """The token is refused from now on."""
+
+
 # ------------------------------------------------------------------------------------- the service
 
 

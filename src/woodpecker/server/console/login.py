@@ -1,7 +1,7 @@
 """Authenticates the console's users and checks their permissions.
 
 Scripts send user and key with each request (``curl -u``). Pages log in once and get a token that
-expires after 12 hours. The token leaves the page's storage only in a header, which no other site's
+expires after 12 hours, or when they log out. The token leaves the page's storage only in a header, which no other site's
 page can send. An OAuth token works in its place, and a login that began with one ends with it.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from woodpecker.errors import Unavailable
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
 from woodpecker.streaming.core.access.callers import caller_text
@@ -27,7 +27,7 @@ LOG_IN = "log in"  # The action's name in the audit log.
 BEARER, BASIC = "Bearer ", "Basic "
 NEEDS_USERS = (
     "other machines can reach this console, and the service has no login: add a user with "
-    "`woodpecker user add`, or set --http to 127.0.0.1"
+    "`woodpecker user add`, or set --http to 127.0.0.1 and leave --console-hosts out"
 )
 
 Visitor = Any
@@ -35,6 +35,8 @@ Visitor = Any
 
 VISITOR: ContextVar[Visitor] = ContextVar("visitor", default=None)
 """The visitor whom the current request serves. None means that access is open to everybody."""
+SHOWN_TOKEN: ContextVar[str] = ContextVar("shown token", default="")
+"""The bearer token of the current request, which is a page's or an OAuth token, or ""."""
 
 
 def visiting_user() -> str:
@@ -185,6 +187,17 @@ class Logins:
         self._known[token] = self._runtime.monotonic_ms() + LIFE_MS, visitor
         return token
 
+    def end(self, token: str) -> None:
+        """Refuse a token from now on. No other member has ever accepted it.
+
+        Raises: InvalidRequest: it is an OAuth token.
+        """
+        if _is_oauth_token(token):
+            raise InvalidRequest(
+                "an OAuth token stays valid until it expires: only one from /login can be logged out"
+            )
+        self._known.pop(token, None)
+
     def find(self, token: str) -> Visitor | None:
         """Return the token's visitor, or None if the token is unknown or has expired."""
         until_ms, visitor = self._known.get(token, (0.0, None))
@@ -236,6 +249,7 @@ class Authenticator:
         if gate.is_open:
             return None
         token = shown.removeprefix(BEARER)
+        SHOWN_TOKEN.set("" if shown.startswith(BASIC) else token)
         try:
             if shown.startswith(BASIC):
                 return await _admit(gate, shown.removeprefix(BASIC))
@@ -266,6 +280,11 @@ class Authenticator:
         if refusal is not None:
             gate.note(str(action), name, visitor, refusal.message)
             raise AccessDenied(str(refusal.kind), refusal.message)
+
+    def check_token(self, token: str) -> None:
+        """Check that a page's token has neither expired nor been logged out. Raises: AccessDenied."""
+        if token and not _is_oauth_token(token) and self.logins.find(token) is None:
+            raise AccessDenied(LOGIN, self._find_gate().how)
 
     def check_reads_everything(self, log: str) -> None:
         """Check that ``VISITOR`` may read every channel, as reading a log of the service requires.

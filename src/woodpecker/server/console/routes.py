@@ -27,7 +27,7 @@ from woodpecker.server.console import (
     users,
 )
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.login import VISITOR
+from woodpecker.server.console.login import SHOWN_TOKEN, VISITOR
 from woodpecker.streaming.core.access.permissions import Action
 
 ROOT = "/api/v1"
@@ -81,11 +81,20 @@ def _route(
 
 async def login(backend: Backend, _: asked.Asked) -> answers.Login:
     """Exchange a user's name and key, sent as Basic authentication, for a token"""
-    return answers.Login(token=backend.reception.logins.begin(VISITOR.get()))
+    logins, shown = backend.reception.logins, SHOWN_TOKEN.get()
+    # A token that could be exchanged for another would outlast its logout and its expiry.
+    return answers.Login(token=logins.begin(VISITOR.get()) if logins.find(shown) is None else shown)
+
+
+async def logout(backend: Backend, _: asked.Asked) -> answers.Logout:
+    """End the login whose token this request carries, together with its live tails"""
+    backend.reception.logins.end(SHOWN_TOKEN.get())
+    return answers.Logout()
 
 
 ROUTES = (
     _route("/login", login, None, "POST"),
+    _route("/logout", logout, None, "POST"),
     _route("/overview", overview.overview),
     _route("/history", overview.history),
     _route("/members", overview.members),

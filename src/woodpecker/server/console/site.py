@@ -30,7 +30,13 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
 from woodpecker.server.console.backend import Backend, View
-from woodpecker.server.console.login import VISITOR, AccessDenied, Visitor, visiting_user
+from woodpecker.server.console.login import (
+    SHOWN_TOKEN,
+    VISITOR,
+    AccessDenied,
+    Visitor,
+    visiting_user,
+)
 from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.overview import record_history
 from woodpecker.server.console.routes import BODY, ROOT, ROUTES, STREAM_TYPE, Route, document
@@ -192,6 +198,7 @@ class Visit:
         self._wanted = wanted
         self._shown = shown
         self._visitor: Visitor = None
+        self._token = ""
         self._channel = (
             getattr(wanted, "name", "") if route.action not in (None, Action.OPERATE) else ""
         )
@@ -203,6 +210,7 @@ class Visit:
         """Return the response or the live tail. Raises: AccessDenied, or the route's error."""
         await self._wait_for_turn()
         self._visitor = await self._backend.reception.greet(self._shown)
+        self._token = SHOWN_TOKEN.get()
         VISITOR.set(self._visitor)
         if visiting_user() and possible_topic(self._channel):
             await self._resolve()
@@ -245,6 +253,7 @@ class Visit:
             self._channel = name.removesuffix(":0")  # the first partition has the topic's name
 
     def _check(self) -> None:
+        self._backend.reception.check_token(self._token)
         self._backend.reception.check(self._route.action, self._channel, self._visitor, self._topic)
 
 

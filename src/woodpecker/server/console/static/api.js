@@ -8,6 +8,7 @@ const ROOT = "api/v1";
 // Each console under the same host name has its own login.
 const TOKEN = `woodpecker token ${location.pathname}`;
 const AGAIN_MS = 1500;
+const LOGOUT_MS = 10000;
 
 // Called with a message when the user has to log in.
 export const gate = { turnedAway: () => {} };
@@ -30,7 +31,13 @@ export async function login(user, key) {
   localStorage.setItem(TOKEN, found.token);
 }
 
-export function logout() {
+export async function logout() {
+  try {
+    await send("/logout", { method: "POST", signal: AbortSignal.timeout(LOGOUT_MS) });
+  } catch (error) {
+    // A token that the member no longer knows is logged out already.
+    if (error.code !== "login") alert(`This browser is logged out, but its token may stay valid for up to 12 hours: ${error.message}.`);
+  }
   localStorage.removeItem(TOKEN);
   location.reload();
 }
