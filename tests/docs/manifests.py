@@ -28,7 +28,9 @@ def helm(*words, chart=CHART):
 
 def generated(path):
     """Return a manifest's instructions, followed by the output of the template with its name."""
-    options = "--set=outside.domain=kafka.example.com", f"--show-only=templates/{path.name}"
+    # The instructions in outside.yaml turn TLS on by hand.
+    outside = "--set=outside.domain=kafka.example.com,outside.trustedNetwork=true"
+    options = outside, f"--show-only=templates/{path.name}"
     parts = re.split(r"---\n# Source: .*\n", helm("template", "woodpecker", *options))
     objects = "---\n".join(f"{part.strip()}\n" for part in parts if part.strip())
     return path.read_text().partition(DIVIDER)[0] + DIVIDER + objects

@@ -121,8 +121,11 @@ zones:
 separateMachines: true
 
 outside:
-  # Gives each pod a load balancer, which Kafka clients reach at POD.DOMAIN:9094.
+  # Gives each pod a load balancer, which Kafka clients reach at POD.DOMAIN:9094. It needs
+  # tls.existingSecret or trustedNetwork.
   domain: ""
+  # States that the load balancers are internal, and that their network is trusted without TLS.
+  trustedNetwork: false
   # For example, your cloud's annotation for internal load balancers.
   annotations: {}
 

@@ -1,5 +1,8 @@
 {{- $name := include "woodpecker.name" . }}
 {{- if .Values.outside.domain }}
+{{- if not (or .Values.tls.existingSecret .Values.outside.trustedNetwork) }}
+{{- fail "outside.domain would send messages unencrypted through load balancers: set tls.existingSecret, or outside.trustedNetwork=true if they are internal and their network is trusted" }}
+{{- end }}
 {{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
 {{- range until (int (ternary $scaling.maxMembers .Values.members (not (empty $scaling.enabled)))) }}
 ---
