@@ -8,6 +8,7 @@
 # are at ports 7402 and 7403. Kafka clients now need SASL_SSL, and a user from `woodpecker user add`.
 x-member: &member
   environment:
+    WOODPECKER_ALLOW_ANONYMOUS: "false"
     WOODPECKER_SECRET_FILE: /etc/woodpecker/secret
     WOODPECKER_TLS_CA: /etc/woodpecker/ca.pem
     WOODPECKER_TLS_CERT: /etc/woodpecker/member.pem

@@ -16,6 +16,7 @@ x-member: &member
       condition: service_healthy
   environment:
     WOODPECKER_STORE: "s3://bucket/wal?endpoint=http://s3:8333&allow_http=true"
+    WOODPECKER_ALLOW_ANONYMOUS: "true"
     AWS_ACCESS_KEY_ID: admin
     AWS_SECRET_ACCESS_KEY: secretsecret
   mem_limit: 2g

@@ -113,7 +113,8 @@ def test_the_image_serves_kafka_and_keeps_its_messages_in_the_volume(debian, tmp
 
     @contextmanager
     def default_command():
-        argv = [*inside, *config["Entrypoint"], *config["Cmd"]]
+        variable = re.search(r"--env (\S+)", recipe.read_text())[1]
+        argv = [*inside, "env", variable, *config["Entrypoint"], *config["Cmd"]]
         with running(argv, env=ENV, stdout=log, stderr=log):
             wait_for(lambda: responds("http://127.0.0.1:7400/readyz"), log.read_text)
             yield
@@ -215,6 +216,7 @@ def test_the_unit_runs_when_installed_as_its_comment_says(debian, tmp_path):
         system.edit(SETTINGS, "^(WOODPECKER_STORE=).*", rf"\1{minio.url(prefix='wal')}")
         system.edit(SETTINGS, "^#(AWS_ACCESS_KEY_ID=)", rf"\g<1>{minio.ACCESS_KEY}")
         system.edit(SETTINGS, "^#(AWS_SECRET_ACCESS_KEY=)", rf"\g<1>{minio.SECRET_KEY}")
+        system.edit(SETTINGS, "^#(WOODPECKER_ALLOW_ANONYMOUS=)", r"\1")
         system.shell(install_unit)
         # The unit has the type notify, so systemctl has waited until the member was ready.
         assert responds("http://127.0.0.1:7400/readyz")

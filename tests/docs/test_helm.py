@@ -26,6 +26,7 @@ pytestmark = pytest.mark.integration
 TRIAL = "members=1,separateMachines=false,zones.spread=false"
 SCALING = "autoscaling.enabled=true"
 PROXIED = "console.enabled=true,console.behindTlsProxy=true"
+OUTSIDE = "outside.domain=example.com,outside.trustedNetwork=true"
 EVERYTHING = (
     "members=5,existingSecret=store,tls.existingSecret=certificate,zones.only={east},"
     "outside.domain=example.com,outside.annotations.scheme=internal,extraArgs={--linger-ms=5},"
@@ -58,7 +59,7 @@ def test_the_values_of_an_older_chart_give_fixed_members():
 @pytest.mark.slow
 def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tmp_path):
     sizes = "members=null,autoscaling.minMembers=1,autoscaling.maxMembers=5"
-    objects, members, pod = rendered(f"{SCALING},{sizes},outside.domain=example.com")
+    objects, members, pod = rendered(f"{SCALING},{sizes},{OUTSIDE}")
     (scaler,) = (one["spec"] for one in objects if one["kind"] == "HorizontalPodAutoscaler")
     assert (scaler["minReplicas"], scaler["maxReplicas"]) == (1, 5)
     assert scaler["scaleTargetRef"]["name"] == members["metadata"]["name"]
@@ -132,6 +133,7 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
         (f"{SCALING},extraArgs={{--dir=/tmp}}", "cannot have --dir"),
         (f"{SCALING},resources.limits.cpu=4", "set resources.requests.cpu"),
         ("console.enabled=true", "unencrypted"),
+        ("outside.domain=example.com", "unencrypted"),
         ("console.enabled=true,tls.existingSecret=certificate", "unencrypted"),
         ("console.write=true", "console.write needs console.enabled"),
         ("console.hosts={https://ops.example.com}", "does not match pattern"),
@@ -342,8 +344,9 @@ def test_as_a_dependency_it_can_be_turned_off_and_leave_the_releases_name_to_its
 @pytest.mark.parametrize("hosts", [["[::1]", "127.0.0.1"], ["127.0.0.1"]], ids=["both", "disabled"])
 def test_with_ipv6_every_port_serves_the_families_that_the_pod_has(hosts, tmp_path):
     need("ip", "iproute2")
-    launch = pod_launch(rendered("ipv6=true,outside.domain=example.com")[1], 0, {}, [])
+    launch = pod_launch(rendered(f"ipv6=true,{OUTSIDE}")[1], 0, {}, [])
     argv = [*WOODPECKER, *launch.args, f"--dir={tmp_path}/journal", f"--advertise={hosts[0]}"]
+    argv.append("--allow-anonymous")
     env, log = clean_env(WOODPECKER_STORE=str(tmp_path / "store")), tmp_path / "log"
     with private_network():
         Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text(str(int(len(hosts) == 1)))

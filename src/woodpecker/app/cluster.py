@@ -81,7 +81,7 @@ class Cluster:
         from woodpecker.rpc.tcp import TcpTransport
 
         if self._transport is None:
-            far = TcpTransport(self._runtime, self._access)
+            far = TcpTransport(self._runtime, self._access, load_secrets=self._stored_secrets)
             self._transport = ProvenTransport(far, self._runtime)
         self._transport.metadata = self.metadata
         return self._transport
@@ -91,6 +91,16 @@ class Cluster:
         for part in (self._segments, self._directory, self._any_node, self._transport):
             if part is not None:
                 await part.close()
+
+    async def _stored_secrets(self) -> Sequence[str]:
+        """Return the secrets that the cluster has generated, or none before the store is known."""
+        from woodpecker.streaming.codec.records import ACCESS
+        from woodpecker.streaming.metadata.store import StreamRecords
+
+        if self.metadata is None:
+            return ()
+        rules = (await StreamRecords(self.metadata, self._runtime).load(ACCESS)).record
+        return () if rules is None else rules.secrets
 
     def _nodes(self) -> AnyNode:
         from woodpecker.rpc.any_node import AnyNode

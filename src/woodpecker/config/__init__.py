@@ -259,7 +259,7 @@ def _checked(name: str, value: object, source: str) -> Value:
         raise InvalidRequest(f"{source}: unknown setting {name!r}: {nearest(name, SETTINGS)}")
     if name.startswith("log."):
         return _log_option(name, value, source)
-    if name == "read_only":
+    if isinstance(SETTINGS[name].default, bool):
         word = str(value).lower()
         if word not in {*_YES, *_NO}:
             raise InvalidRequest(f"{source}: {name}={value!r}: must be true or false")

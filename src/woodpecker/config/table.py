@@ -70,6 +70,12 @@ _PLAIN = (
     Setting(name="output", text="how results are printed", default="table", bounds="table, json"),
     Setting(name="zone", text="the zone of this machine; nodes in the same zone are read first"),
     Setting(name="secret_file", text="a file with the secret that nodes and clients share"),
+    Setting(
+        name="allow_anonymous",
+        text="let anyone on other machines do everything, until the service has a user or a secret",
+        default=False,
+        bounds="true, false",
+    ),
     Setting(name="key_file", text="a file with a user's USER:KEY for the streaming service"),
     Setting(
         name="oauth_token_file",

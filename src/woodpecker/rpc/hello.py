@@ -49,7 +49,8 @@ def answer(asked: Challenge, secrets: Sequence[bytes], nonce: bytes, client: str
     if asked.auth == "secret" and not secrets:
         raise InvalidRequest(
             "the node asks for the shared secret of its cluster: give secret_file= or "
-            "WOODPECKER_SECRET"
+            "WOODPECKER_SECRET. If the node was given none, name its bucket or directory as the "
+            "store, where `woodpecker cluster secret` also finds that secret"
         )
     if asked.auth == "none" and secrets:
         raise InvalidRequest(

@@ -37,16 +37,23 @@ class Keyring:
 
     @property
     def given(self) -> tuple[bytes, ...]:
-        """The configured secrets, newest first.
-
-        If there are none, anonymous clients are accepted unless the cluster has users.
-        """
+        """The configured secrets, newest first."""
         return self._secrets.now()
 
     @property
     def all(self) -> tuple[bytes, ...]:
         """All valid secrets."""
         return (*self.given, *self._kept)
+
+    @property
+    def stored(self) -> tuple[bytes, ...]:
+        """The secrets that the cluster has generated, newest first."""
+        return self._kept
+
+    @property
+    def for_nodes(self) -> tuple[bytes, ...]:
+        """The secrets of connections to LogStore nodes: the configured ones, or else the store's."""
+        return self.given or self._kept
 
     @property
     def key(self) -> str:

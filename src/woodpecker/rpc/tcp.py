@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import ssl
+from collections.abc import Awaitable, Callable, Sequence
 
 from woodpecker.codec.frames import SCRATCH_BYTES
 from woodpecker.codec.messages import Challenge, Hello, Welcome
@@ -63,12 +64,21 @@ async def bind(
 class TcpTransport:
     """The ``Transport`` over TCP. Use it on one event loop.
 
+    Args:
+        load_secrets: reads the secrets in the store. It is called when a node refuses a client
+            that has no configured secret.
+
     Raises: InvalidRequest, from the constructor: the TLS files are invalid.
     """
 
     def __init__(
-        self, runtime: Runtime, access: Access | None = None, settings: WireSettings | None = None
+        self,
+        runtime: Runtime,
+        access: Access | None = None,
+        settings: WireSettings | None = None,
+        load_secrets: Callable[[], Awaitable[Sequence[str]]] | None = None,
     ) -> None:
+        self._load_secrets = load_secrets
         access = access or Access()
         self._runtime = runtime
         self._keyring = Keyring(access, runtime)
@@ -81,6 +91,28 @@ class TcpTransport:
         self._client = f"{socket.gethostname()}, process {os.getpid()}"
 
     async def connect(self, address: str, *, timeout_ms: int) -> TcpLink:
+        tried = self._keyring.for_nodes
+        try:
+            return await self._connect(address, timeout_ms)
+        except InvalidRequest:
+            if self._keyring.given or self._load_secrets is None:
+                raise
+            try:
+                async with asyncio.timeout(timeout_ms / 1000):
+                    secrets = await self._load_secrets()
+            except TimeoutError:
+                raise Unavailable(
+                    f"node at {address}: the cluster's secret could not be read from the store "
+                    f"within {timeout_ms} ms"
+                ) from None
+            # If the metadata is lost, running nodes still go by the last secret.
+            if secrets:
+                self._keyring.keep(secrets)
+            if self._keyring.for_nodes == tried:
+                raise
+        return await self._connect(address, timeout_ms)
+
+    async def _connect(self, address: str, timeout_ms: int) -> TcpLink:
         self._check_open()
         host, port = split_address(address)
         link = TcpLink(
@@ -141,10 +173,14 @@ class TcpTransport:
 
     def _greet(self, asked: Challenge) -> Hello:
         nonce = bytes.fromhex(self._runtime.token() + self._runtime.token())
-        return hello.answer(asked, self._keyring.given, nonce, self._client)
+        return hello.answer(asked, self._secrets_for(asked), nonce, self._client)
 
     def _check(self, told: Welcome, said: Hello, asked: Challenge) -> None:
-        hello.check_welcome(told, said, asked, self._keyring.given)
+        hello.check_welcome(told, said, asked, self._secrets_for(asked))
+
+    def _secrets_for(self, asked: Challenge) -> Sequence[bytes]:
+        """A configured secret must be asked for, while the store's is shown only on demand."""
+        return self._keyring.given if asked.auth == "none" else self._keyring.for_nodes
 
     def _check_open(self) -> None:
         if self._is_closed:

@@ -118,6 +118,18 @@ class TcpServer:
         for connection in closing:
             connection.stream.abort("the node closed the connection")
 
+    def demand(self, secrets: Sequence[str]) -> None:
+        """Demand one of the store's secrets from now on, and end the connections that proved none.
+
+        Without any, everybody is admitted. Use it only on a server without a configured secret.
+        """
+        before = self.keyring.for_nodes
+        self.keyring.keep(secrets)
+        if (valid := self.keyring.for_nodes) and valid != before:
+            for connection in list(self._connections):
+                if connection.is_greeted and connection.secret not in valid:
+                    connection.stream.abort("the node demands another secret")
+
     # --- for connections ---
 
     @property
@@ -232,6 +244,7 @@ class Connection:
         self.greeted = asyncio.Event()  # also set if the connection ends first
         self.closed = asyncio.Event()
         self.is_greeted = False
+        self.secret = b""  # the one that the client has proved
         self._max_unanswered_bytes = server.settings.max_unanswered_bytes
         self._asked: Challenge | None = None
 
@@ -239,7 +252,7 @@ class Connection:
         """Start the handshake by sending the challenge."""
         runtime = self._server.runtime
         nonce = bytes.fromhex(runtime.token() + runtime.token())
-        self._asked = hello.challenge(self._server.keyring.given, nonce)
+        self._asked = hello.challenge(self._server.keyring.for_nodes, nonce)
         self.stream.send(encode(self._asked))
 
     def took(self, frame: Frame) -> None:
@@ -283,7 +296,7 @@ class Connection:
         assert self._asked is not None
         server = self._server
         try:
-            secret = hello.check_hello(said, self._asked, server.keyring.given)
+            self.secret = hello.check_hello(said, self._asked, server.keyring.for_nodes)
         except InvalidRequest as error:
             server.refusals.add(self._host, str(error))
             self.stream.send(encode(RefusedReply(code=error.code, text=str(error)), number))
@@ -296,7 +309,7 @@ class Connection:
             server.handler.welcome(),
             said,
             self._asked,
-            secret,
+            self.secret,
             server.settings.max_payload_bytes,
         )
         self.stream.send(encode(welcome, number))

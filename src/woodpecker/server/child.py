@@ -12,6 +12,7 @@ import logging
 import os
 import sys
 from contextlib import suppress
+from urllib.request import Request
 
 import msgspec
 
@@ -38,11 +39,13 @@ _log = logging.getLogger("woodpecker.server")
 class Word:
     """A line on the child's standard output. It prints one when it serves and one if it fails.
 
-    ``is_final`` means that a restart would not help.
+    ``is_final`` means that a restart would not help. ``page_key`` lets the parent see the names
+    on the child's pages.
     """
 
     address: str = ""
     http: str = ""
+    page_key: str = ""
     error: str = ""
     is_final: bool = False
 
@@ -131,11 +134,12 @@ class Child:
 
         This blocks, so do not call it on the event loop.
         """
-        address = self._word.http
-        if not address:
+        word = self._word
+        if not word.http:
             return None
+        request = Request(f"http://{word.http}{path}", headers={"Authorization": word.page_key})
         try:
-            with open_directly(f"http://{address}{path}", timeout_s=PAGE_S) as reply:
+            with open_directly(request, timeout_s=PAGE_S) as reply:
                 found: bytes = reply.read()
                 return found
         except OSError:

@@ -4,8 +4,8 @@ when the event loop hangs: that is what health checks are for.
 Bounded: a few connections at a time, each with a short time for a whole request. When all places are taken, the
 oldest connection that has not asked for anything makes room. What the site answers has places of its own, so that
 probes get their answer whoever else is silent, slow or looking at the site.
-Made of the standard library's server, which speaks HTTP/1.1 well enough for probes, scrapers and browsers. Metrics,
-health and status have no login, even over TLS: keep them on loopback or a private network.
+Made of the standard library's server, which speaks HTTP/1.1 well enough for probes, scrapers and browsers. Probes
+need no login, and ``process.py`` decides what metrics and status show without one.
 """
 
 from __future__ import annotations
@@ -89,8 +89,11 @@ class Site(Protocol):
         """Called in the thread of the connection. Raises nothing."""
 
 
-Look = Callable[[], Callable[[], Page]]
-"""Looks at the process in its loop, quickly; what it returns makes the page of that in another thread."""
+Look = Callable[[str], Callable[[], Page]]
+"""Takes the ``Authorization`` header, and looks at the process in its loop, quickly.
+
+What it returns makes the page of that in another thread.
+"""
 
 
 class HttpServer:
@@ -233,11 +236,11 @@ class _Server(ThreadingHTTPServer):
         """A peer that goes away is no news."""
         _log.debug("HTTP connection from %s broke", client_address, exc_info=True)
 
-    def look(self, look: Look) -> Callable[[], Page]:
+    def look(self, look: Look, shown: str) -> Callable[[], Page]:
         """Run ``look`` in the loop. Raises: TimeoutError: the loop does not answer."""
 
         async def call() -> Callable[[], Page]:
-            return look()
+            return look(shown)
 
         try:
             future = asyncio.run_coroutine_threadsafe(call(), self._loop)
@@ -376,7 +379,7 @@ class _Handler(BaseHTTPRequestHandler):
             paths = " ".join(sorted(self.server.pages))
             return Page(status=404, body=f"not found; there are: {paths}\n".encode())
         try:
-            return self.server.look(look)()
+            return self.server.look(look, self.headers.get("Authorization", ""))()
         except TimeoutError:
             return Page(status=503, body=b"the event loop does not answer\n")
         except Exception:  # noqa: BLE001  whatever it is, the next request is served

@@ -8,10 +8,12 @@ A role is one thing that the process serves, and each has a file in ``roles/``. 
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
@@ -33,6 +35,12 @@ from woodpecker.server.disk_metrics import DiskCollector
 from woodpecker.server.exposition import joined, of_workers, tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
 from woodpecker.server.http_tls import HttpTls
+from woodpecker.server.page_names import (
+    WRONG_LOGIN,
+    WrongLogin,
+    metrics_without_names,
+    status_without_names,
+)
 from woodpecker.server.pauses import measure_loop_lag
 from woodpecker.server.tally import Tally
 
@@ -138,6 +146,11 @@ class Process(Generic[Facts]):
         error: the failure that ends the process, or None if it has not failed.
         is_leaving: shutdown has begun.
         journal, workers: the child processes whose status and metrics it serves with its own.
+        page_key: the ``Authorization`` header with which a parent fetches this process's pages.
+        shows_names: decides by that header whether the pages name topics, groups and logs. It may
+            raise ``WrongLogin``. The role that knows the credentials sets it.
+        shared_secrets: returns the secrets in the store. All members derive the same pseudonyms
+            from them, so that Prometheus can add their series up.
     """
 
     def __init__(
@@ -154,6 +167,9 @@ class Process(Generic[Facts]):
         self.is_leaving = False
         self.journal: Child | None = None
         self.workers: Sequence[Child] = ()
+        self.page_key = self.runtime.token()
+        self.shows_names: Callable[[str], bool] = lambda _: False
+        self.shared_secrets: Callable[[], Sequence[bytes]] = tuple
         self._roles = roles
         self._ready = ready
         self._is_started = False
@@ -279,11 +295,22 @@ class Process(Generic[Facts]):
 
     def _pages(self) -> dict[str, Look]:
         return {
-            "/healthz": self._health,
-            "/readyz": self._readiness,
-            "/status": self._status_page,
-            "/metrics": self._metrics_page,
+            "/healthz": lambda _: self._health(),
+            "/readyz": lambda _: self._readiness(),
+            "/status": partial(self._page_with_names, self._status_page),
+            "/metrics": partial(self._page_with_names, self._metrics_page),
         }
+
+    def _page_with_names(
+        self, look: Callable[[bytes | None], Callable[[], Page]], shown: str
+    ) -> Callable[[], Page]:
+        """[C1002] Give ``look`` the key for pseudonyms, or None if the visitor may see names."""
+        try:
+            is_parent = hmac.compare_digest(shown.encode(), self.page_key.encode())
+            key = next(iter(self.shared_secrets()), self.page_key.encode())
+            return look(None if is_parent or self.shows_names(shown) else key)
+        except WrongLogin:
+            return lambda: Page(status=401, body=f"{WRONG_LOGIN}\n".encode())
 
     @property
     def waits_for(self) -> str:
@@ -319,7 +346,7 @@ class Process(Generic[Facts]):
             return lambda: Page(body=b"ready\n")
         return lambda: Page(status=503, body=f"{why_not}\n".encode())
 
-    def _status_page(self) -> Callable[[], Page]:
+    def _status_page(self, key: bytes | None) -> Callable[[], Page]:
         status = self.status()
         workers = [{"pid": one.pid, "waits_for": one.waits_for} for one in self.workers]
 
@@ -332,12 +359,13 @@ class Process(Generic[Facts]):
                     known | msgspec.json.decode(page or b"{}")
                     for known, page in zip(workers, pages, strict=True)
                 ]
-            text = msgspec.json.format(msgspec.json.encode(status), indent=2) + b"\n"
+            shown = status if key is None else status_without_names(status, key)
+            text = msgspec.json.format(msgspec.json.encode(shown), indent=2) + b"\n"
             return Page(body=text, content_type="application/json")
 
         return make
 
-    def _metrics_page(self) -> Callable[[], Page]:
+    def _metrics_page(self, key: bytes | None) -> Callable[[], Page]:
         """Serve the observer's metrics, followed by those of the roles and the children."""
         status, own = self.status(), CollectorRegistry()
         for role in self._roles:
@@ -354,6 +382,8 @@ class Process(Generic[Facts]):
                 body = of_workers([body, *pages])
             if journal is not None:
                 body = joined(body, journal)
+            if key is not None:
+                body = metrics_without_names(body, key)
             return Page(body=body, content_type=METRICS_TYPE)
 
         return make

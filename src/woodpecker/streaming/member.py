@@ -90,6 +90,7 @@ class Member:
         address: the address at which others reach this member.
         keyring: the secrets that the processes of the cluster share.
         verifier: verifies OAuth tokens. The caller starts and closes it.
+        is_guarded: refuse anonymous clients even if the service has no users and no secret.
         spent: returns what this process has spent on requests. None means that they are free.
 
     Attributes:
@@ -110,6 +111,7 @@ class Member:
         observer: Observer = SILENT,
         keyring: Keyring | None = None,
         verifier: TokenVerifier | None = None,
+        is_guarded: bool = False,
         refuses: Refuses = never,
         spent: Spent | None = None,
     ) -> None:
@@ -121,7 +123,7 @@ class Member:
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         self._proofs = ProofDesk(env.catalog.store, env.runtime, _process_name(roles))
         keyring = keyring or Keyring(runtime=env.runtime)
-        self.authorizer = Authorizer(keyring, env.runtime, verifier=verifier)
+        self.authorizer = Authorizer(keyring, env.runtime, verifier=verifier, is_guarded=is_guarded)
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
         self.stamps, self._runtime = stamps_of(env), env.runtime

@@ -135,7 +135,7 @@ async def test_kafka_listens_on_ipv6_while_another_program_has_the_port_for_ipv4
 
 
 async def test_kafkas_ipv6_wildcard_serves_ipv4(cluster):
-    await cluster.start("m1", kafka=f"[::]:{(port := free_port())}")
+    await cluster.start("m1", "--allow-anonymous", kafka=f"[::]:{(port := free_port())}")
     await cluster.run("channel", "create", "orders")
     async with AIOKafkaProducer(bootstrap_servers=f"127.0.0.1:{port}") as producer:
         assert (await producer.send_and_wait("orders", b"x")).offset == 0

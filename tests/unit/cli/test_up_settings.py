@@ -23,6 +23,7 @@ GIVEN = {
     "metadata": "etcd://127.0.0.1:1/x",
     "buffer": "file:///tmp/buffer",
     "zone": "eu",
+    "allow_anonymous": "true",
     "secret_file": str(Path(__file__).parents[3] / ".gitignore"),  # any short file
     "tls_ca": __file__,
     "schema_registry": "http://127.0.0.1:8081",

@@ -19,7 +19,7 @@ from woodpecker.server.http import HttpServer, Page
 
 
 def _look(page: Page):
-    return lambda: lambda: page
+    return lambda _: lambda: page
 
 
 def _boom() -> Page:
@@ -29,7 +29,7 @@ def _boom() -> Page:
 PAGES = {
     "/fine": _look(Page(body=b"fine\n")),
     "/ill": _look(Page(status=503, body=b"ill\n", content_type="text/x")),
-    "/bug": lambda: _boom,
+    "/bug": lambda _: _boom,
 }
 
 

@@ -23,7 +23,7 @@ from woodpecker.server.http import HttpServer, Page, Stream
 from woodpecker.server.http_tls import HttpTls
 from woodpecker.testing.servers.certificates import make_certificates
 
-PAGES = {"/fine": lambda: lambda: Page(body=b"fine\n")}
+PAGES = {"/fine": lambda _: lambda: Page(body=b"fine\n")}
 PATIENCE_S = 30
 
 

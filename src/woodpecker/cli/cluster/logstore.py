@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from woodpecker.server.roles.logstore import Ready, ServiceSettings
 
 FLAGS = (
-    "store", "metadata", "zone", "secret_file", "tls_ca", "tls_cert", "tls_key",
+    "store", "metadata", "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "allow_anonymous",
     *(name for name in SETTINGS if name.startswith("logstore.")),
 )  # fmt: skip
 

@@ -42,8 +42,8 @@ def secret(
     """Print the cluster's secret, for clients that cannot read the store.
 
     Save it to a file and name that file in WOODPECKER_SECRET_FILE. The secret grants every
-    permission. Until you add a user or give --demand, the cluster accepts any client that can reach
-    it.
+    permission. Until you add a user or give --demand, a server that listens only on loopback or
+    has --allow-anonymous accepts any client.
     """
     session: Session = ctx.obj
     found = session.with_client(lambda client: _work(client, demand=demand, renew=renew))

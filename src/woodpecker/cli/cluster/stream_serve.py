@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 OAUTH = tuple(name for name in SETTINGS if name.startswith("streaming.oauth_"))
 COMMON = (
-    "secret_file", "tls_ca", "tls_cert", "tls_key",
+    "secret_file", "tls_ca", "tls_cert", "tls_key", "allow_anonymous",
     "streaming.listen", "streaming.advertise", "streaming.http", "streaming.console",
     "streaming.http_tls", "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates", *OAUTH,

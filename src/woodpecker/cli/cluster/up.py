@@ -37,7 +37,7 @@ FLAGS = (
     "streaming.http_tls", "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates", *BROKER, "streaming.direct_port",
     "streaming.kafka_client_certificates", "streaming.pchannels", "streaming.workers", *PACING,
-    "streaming.expected_nodes",
+    "streaming.expected_nodes", "allow_anonymous",
     "streaming.metrics_limit", *OAUTH,
 )  # fmt: skip
 NODE = "standalone"

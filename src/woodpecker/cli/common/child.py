@@ -59,12 +59,12 @@ def serve_as_child(make: Callable[[bytes], Process[Any]], *, dies_with_parent: b
             raise no_thread("a member's child process")
         yield stop
 
+    def say_ready(facts: Any) -> None:  # noqa: ANN401  each kind of server has its own
+        assert server is not None
+        _say(Word(address=facts.address, http=facts.http, page_key=server.page_key))
+
     try:
-        run_server(
-            make_server,
-            lambda facts: _say(Word(address=facts.address, http=facts.http)),
-            closed_pipe,
-        )
+        run_server(make_server, say_ready, closed_pipe)
     except (WoodpeckerError, OSError) as error:
         is_final = isinstance(error, FINAL) or (server is not None and server.error is error)
         _say(Word(error=str(error), is_final=is_final))

@@ -38,14 +38,17 @@ def _flag(parameter: str, setting: Setting) -> inspect.Parameter:
     extra = [f"env: {setting.variable}"]
     if setting.high is not None:
         extra.append(f"range: {setting.bounds}")
-    if setting.default is not None:
+    is_switch = isinstance(setting.default, bool)
+    if setting.default is not None and not is_switch:
         extra.append(f"default: {setting.default}")
+    text = f"{sentence(setting.text)} [{'; '.join(extra)}]"
     return inspect.Parameter(
         parameter,
         inspect.Parameter.KEYWORD_ONLY,
         default=None,
         annotation=Annotated[
-            str | None,
-            typer.Option(metavar=metavar, help=f"{sentence(setting.text)} [{'; '.join(extra)}]"),
-        ],
+            bool | None, typer.Option(f"--{parameter.replace('_', '-')}", help=text)
+        ]
+        if is_switch
+        else Annotated[str | None, typer.Option(metavar=metavar, help=text)],
     )

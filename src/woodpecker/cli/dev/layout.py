@@ -285,11 +285,9 @@ def _node(directory: Path, layout: Layout, node: Node) -> Program:
         "listen": address,
         "advertise": address,
         "http": http,
-        "store": _store_url(directory, layout),
+        **_store_flags(directory, layout),
         "journal-file-bytes": str(JOURNAL_FILE_BYTES),
     }
-    if layout.etcd:
-        flags["metadata"] = f"etcd://{HOST}:{layout.etcd['client']}/woodpecker"
     if node.zone:
         flags["zone"] = node.zone
     return Program(
@@ -316,7 +314,8 @@ def _streaming(directory: Path, layout: Layout, member: Node, role: str) -> Prog
         "listen": address,
         "advertise": address,
         "http": http,
-        "store": layout.url,
+        # Once the service has users, the LogStore nodes no longer tell strangers where the store is.
+        **_store_flags(directory, layout),
         "session-ttl-ms": str(SESSION_TTL_MS),
         "beat-ms": str(BEAT_MS),
     }
@@ -324,6 +323,8 @@ def _streaming(directory: Path, layout: Layout, member: Node, role: str) -> Prog
         flags["node"] = member.name
         if member.zone:
             flags["zone"] = member.zone
+    else:
+        flags["mode"] = "quorum"
     command = "node" if role == "streaming" else "coordinator"
     return Program(
         name=member.name,
@@ -337,6 +338,13 @@ def _streaming(directory: Path, layout: Layout, member: Node, role: str) -> Prog
 
 def _argv(flags: dict[str, str]) -> list[str]:
     return [word for name, value in flags.items() for word in (f"--{name}", value)]
+
+
+def _store_flags(directory: Path, layout: Layout) -> dict[str, str]:
+    flags = {"store": _store_url(directory, layout)}
+    if layout.etcd:
+        flags["metadata"] = f"etcd://{HOST}:{layout.etcd['client']}/woodpecker"
+    return flags
 
 
 def _store_url(directory: Path, layout: Layout) -> str:

@@ -30,7 +30,7 @@ from woodpecker.kafka.wire.session_api import (
     SaslHandshakeResponse,
 )
 from woodpecker.kafka.wire.tables import Malformed
-from woodpecker.streaming.auth.authorizer import Principal
+from woodpecker.streaming.auth.authorizer import GUARDED, Principal
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.access.acls import Resource
@@ -169,7 +169,7 @@ def about_users(context: RequestContext) -> str:
     """Say where this broker's users come from."""
     if context.settings.is_for_tests:
         return "see the test broker's option `users` in `woodpecker docs test-broker`"
-    return "see `woodpecker user`"
+    return GUARDED if context.authorizer.is_only_guarded else "see `woodpecker user`"
 
 
 def within_session(context: RequestContext, wait_ms: int) -> int:

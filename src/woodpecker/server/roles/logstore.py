@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import logging
 import os
 from collections.abc import Mapping
@@ -40,7 +41,10 @@ from woodpecker.rpc.tcp import bind
 from woodpecker.rpc.tcp_server import TcpServer
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.server.page_names import WrongLogin, credential_in
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
+from woodpecker.server.roles.journal_guard import JournalGuard
 from woodpecker.server.roles.journal_owner import check_owner, record_owner
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED
@@ -66,6 +70,7 @@ class ServiceSettings:
     Attributes:
         node: the node's settings, without those that come from the store.
         pages: the advertised address of its HTTP pages. "" means the address that it listens on.
+        allows_anonymous, needs_logins: as for ``JournalGuard``.
     """
 
     node: NodeSettings
@@ -78,6 +83,8 @@ class ServiceSettings:
     group: str
     access: Access
     pages: str = ""
+    allows_anonymous: bool = False
+    needs_logins: bool = False
     http_tls: bool = False
 
 
@@ -130,6 +137,8 @@ def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> Serv
         group=values["group"] or "",
         access=access,
         pages=values.get("pages", ""),
+        allows_anonymous=bool(values.get("allow_anonymous")),
+        needs_logins=values.get("needs_logins", False),
         http_tls=has_http_tls(values, access),
     )
 
@@ -204,6 +213,9 @@ class LogStoreRole:
         parts.push_async_callback(keeper.stop)
         self._server = server = await self._bind(node, process)
         parts.push_async_callback(server.close)
+        if not settings.access.secret:
+            await self._guard(server, process)
+        process.shows_names = self._shows_names
         address = settings.advertise or server.address
         warn_if_unlisted(settings.access, address)
         parts.push_async_callback(session.stop)
@@ -323,13 +335,35 @@ class LogStoreRole:
         host, port = self._settings.listen
         most = min(WireSettings().max_payload_bytes, self._settings.node.max_block_bytes)
         wire = WireSettings(max_payload_bytes=most)
-        if not self._settings.access.secret and not is_loopback(host):
-            _log.warning(
-                "whoever reaches this node may read and write every log: give --secret-file"
-            )
         return await bind(node, host, port, process.runtime, self._settings.access, wire)
 
+    async def _guard(self, server: TcpServer, process: Process[Any]) -> None:
+        settings = self._settings
+        guard = JournalGuard(
+            await process.store(),
+            server,
+            is_exposed=settings.access.tls_ca is None and not is_loopback(settings.listen[0]),
+            allows_anonymous=settings.allows_anonymous,
+            needs_logins=settings.needs_logins,
+        )
+        await process.patiently(guard.look)
+        guarding = process.runtime.spawn(guard.run(), "guard the journal")
+        process.parts.push_async_callback(cancel_and_wait, guarding)
+
     # --- status and metrics ---
+
+    def _shows_names(self, shown: str) -> bool:
+        """A node knows no users, so only its secret shows the names of logs. Raises: WrongLogin."""
+        settings = self._settings
+        assert self._server is not None
+        assert settings.http is not None
+        if not (secrets := self._server.keyring.for_nodes):
+            return settings.allows_anonymous or is_loopback(settings.http[0])
+        if (credential := credential_in(shown)) is None:
+            return False
+        if not any(hmac.compare_digest(credential.encode(), b":" + one) for one in secrets):
+            raise WrongLogin
+        return True
 
     @property
     def ready(self) -> Ready:

@@ -184,6 +184,7 @@ class JoiningRole:
             "http": "127.0.0.1:0",
             "http_tls": "off",
             "pages": process.http,
+            "needs_logins": bool(settings.serving.oauth),
         }
 
     waits_for = ""

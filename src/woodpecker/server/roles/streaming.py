@@ -41,6 +41,7 @@ from woodpecker.server.memory import (
     window_within,
 )
 from woodpecker.server.named_metrics import NamedCollector
+from woodpecker.server.page_names import WrongLogin, credential_in
 from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
@@ -50,11 +51,14 @@ from woodpecker.server.roles.streaming_settings import (
     with_test_settings,
 )
 from woodpecker.server.roles.troubles import Troubles
+from woodpecker.streaming.auth.authorizer import BEARER, GUARDED, Principal, token_of
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.coordinator.context import never
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.issuers import IssuerRecords
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -70,11 +74,6 @@ from woodpecker.streaming.transport.nearby import NearbyDialer
 if TYPE_CHECKING:
     from woodpecker.server.console.backend import View
     from woodpecker.streaming.transport.grpc_server import GrpcServer
-
-OPEN = (
-    "whoever reaches %s may read and delete everything: give --secret-file, or make a user "
-    "(`woodpecker docs security`)"
-)
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -155,6 +154,7 @@ class StreamingRole:
             observer=process.observer,
             keyring=keyring,
             verifier=self._start_verifier(process, StreamRecords(self._metadata, runtime)),
+            is_guarded=settings.is_exposed and not settings.allows_anonymous,
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
             spent=process.observer.spent if is_billed(store.environment.url) else None,
         )
@@ -168,11 +168,11 @@ class StreamingRole:
             self._attend(member.node, self._stream, process)
         self._follow_troubles(member, settings.roles.node or address, process)
         self.member = member
+        process.shows_names, process.shared_secrets = self._shows_names, lambda: keyring.stored
         url = store.environment.url
         _log.info("%s serves %s at %s", process.base.title, url, address)
-        host, _ = parse_address(settings.listen, "--listen")
-        if member.authorizer.is_open and not is_loopback(host):
-            _log.warning(OPEN, address)
+        if member.authorizer.is_only_guarded and settings.worker == 1:
+            _log.warning("%s", GUARDED)
         self._ready = Ready(
             role=_role(settings.roles),
             node=settings.roles.node,
@@ -337,6 +337,28 @@ class StreamingRole:
 
     # --- status and metrics ---
 
+    def _shows_names(self, shown: str) -> bool:
+        """Return whether a visitor's metrics and status name topics. Raises: WrongLogin."""
+        settings = self._settings
+        assert self.member is not None
+        assert settings.http is not None
+        authorizer = self.member.authorizer
+        if authorizer.is_open:
+            return settings.allows_anonymous or is_loopback(settings.http[0])
+        if (credential := credential_in(shown)) is None:
+            return False
+        try:
+            if credential.startswith(":"):
+                visitor = authorizer.admit(BEARER + token_of(credential[1:].encode()), "")
+            else:
+                visitor = authorizer.basic(credential)
+        except Refused as error:
+            authorizer.note("log in to the metrics", principal=Principal(), refused=str(error))
+            raise WrongLogin from None
+        if authorizer.refusal(Action.OPERATE, "", visitor) is not None:
+            raise WrongLogin
+        return True
+
     @property
     def ready(self) -> Ready:
         """The contents of the ready line."""
@@ -414,7 +436,9 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         may_change=role.may_change,
         hosts=role.console_hosts,
         schema_registry=role.schema_registry,
-        is_remote=not is_loopback(base.http[0]),
+        # Host names on loopback mean that a proxy lets other machines in.
+        is_remote=not is_loopback(base.http[0])
+        or (bool(role.console_hosts) and not role.settings.allows_anonymous),
         scheduler=role.scheduler,
     )
     console = Console(

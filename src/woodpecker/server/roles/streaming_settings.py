@@ -13,6 +13,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
+from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import Listener, parse_listener
 from woodpecker.lazy_dataclasses import dataclass
@@ -110,6 +111,9 @@ class ProcessSettings:
         when_lost: the explanation and advice shown when another process takes the node's name.
         kafka: None if Kafka clients are not served.
         oauth: the issuers whose tokens are accepted.
+        is_exposed: other machines can connect to one of its ports for clients, and need no
+            certificate.
+        allows_anonymous: the operator has asked for an open service.
         workers: the number of streaming processes that run together.
         worker: the number of this one among them. Worker 1 supervises the others.
     """
@@ -131,6 +135,8 @@ class ProcessSettings:
     when_lost: str = "another process is using its name; give each node a unique name"
     kafka: KafkaSettings | None = None
     oauth: tuple[issuer.IssuerSettings, ...] = ()
+    is_exposed: bool = False
+    allows_anonymous: bool = False
     direct_port: int | None = None
     workers: int = 1
     worker: int = 1
@@ -171,6 +177,7 @@ def make_settings(
     access_names = ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
     access = make_access(environ, **{name: values[name] for name in access_names})
     access = replace(access, asks_certificates=is_on(values, "client_certificates"))
+    kafka = make_kafka_settings(values, access, is_alone=coordinator and node) if node else None
     return ProcessSettings(
         roles=Roles(
             coordinator=coordinator,
@@ -194,8 +201,22 @@ def make_settings(
         console_hosts=parse_hosts(values.get("console_hosts") or ""),
         schema_registry=configured(values.get),
         oauth=issuer_settings.configured(values.get),
-        kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
+        kafka=kafka,
+        is_exposed=_is_exposed(host, access, kafka, is_member=chosen is None),
+        allows_anonymous=bool(values.get("allow_anonymous")),
     )
+
+
+def _is_exposed(host: str, access: Access, kafka: KafkaSettings | None, *, is_member: bool) -> bool:
+    """[C1000] Return whether a client on another machine can connect without a certificate.
+
+    The listening address decides, and not the client's, because a proxy makes every client look local.
+    """
+    hosts = [] if access.tls_ca is not None and access.asks_certificates else [host]
+    if kafka is not None and not kafka.asks_certificates:
+        usual = [host] if is_member else []
+        hosts += usual if kafka.listeners is None else [one.host for one in kafka.listeners]
+    return not all(map(is_loopback, hosts))
 
 
 def _workers(values: Mapping[str, Any]) -> int:

@@ -81,6 +81,10 @@ HOW_TO_SHOW = (
     "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file for a server), or the key of "
     "a user with WOODPECKER_KEY (key=)"
 )
+GUARDED = (
+    "other machines can reach this server, so it refuses anonymous clients: add a user with "
+    "`woodpecker user add`, or start it with --allow-anonymous (`woodpecker docs security`)"
+)
 NO_ISSUER = "this server accepts no OAuth tokens: start it with --oauth-issuer, or use a key"
 
 _log = logging.getLogger("woodpecker.access")
@@ -147,6 +151,9 @@ class Authorizer:
     token of the cluster, SCRAM, a plain key or an OAuth token on a private connection, or a client
     certificate. Use it on one event loop.
 
+    Args:
+        is_guarded: refuse anonymous callers even if the service has no users and no secret.
+
     Attributes:
         rules: the rules as last read. None means that they were never read, and only members of the
             cluster are admitted.
@@ -164,7 +171,10 @@ class Authorizer:
         runtime: Runtime,
         rules: Rules | None = None,
         verifier: TokenVerifier | None = None,
+        *,
+        is_guarded: bool = False,
     ) -> None:
+        self._is_guarded = is_guarded
         self.rules = rules
         self.verifier = verifier
         self.super_users: frozenset[str] = frozenset()
@@ -247,6 +257,15 @@ class Authorizer:
     @property
     def is_open(self) -> bool:
         """Whether everyone is admitted and may do everything."""
+        return not self._is_guarded and self._lacks_logins
+
+    @property
+    def is_only_guarded(self) -> bool:
+        """Whether anonymous callers are refused only because other machines can connect."""
+        return self._is_guarded and self._lacks_logins
+
+    @property
+    def _lacks_logins(self) -> bool:
         if self.rules is None or self.verifier is not None:
             return False
         return self.rules.is_open and not self._keyring.given
@@ -429,6 +448,8 @@ class Authorizer:
             raise Refused(unread())
         if self.is_open:
             return Principal()
+        if self.is_only_guarded and not shown:
+            why = GUARDED
         text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
         if self.verifier is not None and not shown:
             text += ", or an OAuth token with WOODPECKER_OAUTH_TOKEN (token=)"

@@ -59,7 +59,7 @@ class LogStoreNode(ServerProcess):
             [*program, "logstore", "serve", *as_arguments(flags)],
             ready_url=f"http://{self.http}/readyz",
             data_dir=directory / name,
-            env=env,
+            env={**host.open_service, **(env or {})},
             host=host,
         )
 

@@ -58,7 +58,7 @@ class ClusterMember(ServerProcess):
             [*WOODPECKER, "up", *words, *flags],
             ready_url=f"http://{self.http}/readyz",
             data_dir=directory / name,
-            env=env,
+            env={**host.open_service, **(env or {})},
             host=host,
         )
 

@@ -19,6 +19,7 @@ from urllib.error import HTTPError
 from woodpecker.errors import Unavailable
 from woodpecker.host.direct_http import open_directly
 from woodpecker.host.ports import free_port
+from woodpecker.host.sockets import is_loopback
 
 __all__ = ["LOOPBACK", "Host", "ServerProcess", "free_port", "wait_until_stopped"]
 
@@ -51,6 +52,11 @@ class Host:
             return list(argv)
         netns = "-" if self.netns is None else str(self.netns)
         return [sys.executable, "-I", "-S", str(LAUNCH), str(os.getpid()), netns, *argv]
+
+    @property
+    def open_service(self) -> dict[str, str]:
+        """The variables with which a Woodpecker server there admits clients without credentials."""
+        return {} if is_loopback(self.address) else {"WOODPECKER_ALLOW_ANONYMOUS": "true"}
 
     @property
     def pass_fds(self) -> tuple[int, ...]:

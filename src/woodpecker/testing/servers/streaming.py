@@ -54,5 +54,6 @@ class StreamingMember(ServerProcess):
             [*WOODPECKER, "node" if node else "coordinator", "serve", *as_arguments(flags)],
             ready_url=f"http://{self.http}/readyz",
             data_dir=directory / name,
+            env=host.open_service,
             host=host,
         )

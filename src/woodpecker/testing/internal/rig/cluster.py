@@ -111,6 +111,8 @@ class Member(ServerProcess):
     def spawn(self) -> None:
         settings = ",".join(f"{name}={value}" for name, value in self.settings.items())
         self._env = self.env | ({"WOODPECKER_TEST_SETTINGS": settings} if settings else {})
+        if "PYTHONPATH" not in self.env:  # An earlier release would refuse the variable.
+            self._env = self.host.open_service | self._env
         super().spawn()
 
     async def wait_ready(self, timeout_s: float = 0) -> None:
