@@ -190,3 +190,37 @@ async def keep_busy(partition, size_bytes, pause_s, ending):
             count += 1
             await asyncio.sleep(pause_s)
     assert [int(one.payload) async for one in partition.consume(end="tail")] == list(range(count))
+
+
+@scenario()
+async def upgrade_with_users(run):
+    """Upgrade members that have users and journals, but no secret file, as the guide says."""
+    cluster = await (await released_cluster(run, NEWEST)).start(mode="quorum")
+    await cluster.command("channel", "create", "orders", "--partitions", 6)
+    await cluster.command("user", "add", "shop")
+    journals = "wp://" + ",".join(
+        f"{one.host.address}:{one.journal_port}" for one in cluster.members
+    )
+    sent = []
+
+    async def send():
+        # So many keys reach the logs of all members.
+        for key in range(6):
+            sent.append(f"order-{len(sent)}")
+            await cluster.command("produce", "orders", "--key", key, "-m", sent[-1])
+
+    async def refuses_strangers():
+        return "shared secret" in await cluster.command("log", "list", store=journals, code=None)
+
+    for member in cluster.members:
+        member.argv.append("--allow-anonymous")
+        await upgrade(member)
+        await send()
+    await cluster.command("cluster", "upgrade")
+    await run.until(refuses_strangers, "the journals demand the secret")
+    for member in cluster.members:
+        member.argv.remove("--allow-anonymous")
+        await member.restart()
+    await send()
+    assert sorted((await cluster.command("consume", "orders")).split()) == sorted(sent)
+    assert "quorum" in await cluster.command("segment", "list", "stream.p0")

@@ -14,6 +14,7 @@ ROLLING = [f"rolling-upgrade --release {release}" for release in RELEASES]
 IN_CI = ROLLING[-1:]
 OTHERS = [
     "upgrade-with-spares",
+    "upgrade-with-users",
     "upgrade-uneven",
     "upgrade-roles",
     "roles-to-members",

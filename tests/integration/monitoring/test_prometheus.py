@@ -17,7 +17,7 @@ from tests.combinations.day.clients.cli import CliClient
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.services import Service
 from tests.combinations.day.stores import Location
-from tests.docs.pages import ROOT
+from tests.docs.pages import ROOT, blocks
 
 import woodpecker as wp
 from woodpecker.host.direct_http import open_directly
@@ -58,6 +58,13 @@ class Prometheus(ServerProcess):
             f"--web.listen-address={self.url.removeprefix('http://')}",
         ]
         super().__init__(argv, ready_url=f"{self.url}/-/ready", data_dir=directory)
+
+    def log_in(self, key):
+        """Add the guide's line to the job."""
+        (line,) = blocks("docs/guides/monitoring.md", "yaml")
+        (self.files / "prometheus.key").write_text(key.partition(":")[2])
+        job, settings = "job_name: woodpecker\n", self.files / "prometheus.yaml"
+        settings.write_text(settings.read_text().replace(job, f"{job}    {line.strip()}\n"))
 
     def watch(self, members):
         targets = [{"targets": [member.http for member in members]}]
@@ -196,6 +203,8 @@ async def watch(directory, service, operator, spare):
     grants = ("--read", "*", "--write", "orders", "--manage", "orders")
     key = (await asyncio.to_thread(shell.json, "user", "add", "shop", *grants))["credential"]
     login = Login(tls=operator.tls, key=key)
+    added = await asyncio.to_thread(shell.json, "user", "add", "prometheus", "--operate")
+    prometheus.log_in(added["credential"])
     async with AsyncExitStack() as stack:
         stack.push_async_callback(prometheus.kill)
         prometheus.watch(service.servers)
