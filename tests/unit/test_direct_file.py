@@ -6,10 +6,12 @@ import asyncio
 import errno
 import fcntl
 import os
+from types import SimpleNamespace
 
 import pytest
 
 import woodpecker as wp
+from woodpecker.host import direct_file
 from woodpecker.host.direct_file import ZEROS_BYTES, DataFile, make_buffer
 from woodpecker.logstore.disk_writes import Write, Writer, ZeroAhead
 from woodpecker.runtime.threads import Threads
@@ -85,4 +87,18 @@ async def test_an_unexpected_error_of_the_journal_thread_fails_the_write(tmp_pat
         await asyncio.wait_for(writer.put(Write(file, zeros, [memoryview(bytes(1 << 20))], 0)), 5)
     assert writer.has_failed
     await writer.close()
+    file.close()
+
+
+@pytest.mark.parametrize(("sector_bytes", "is_direct"), [(4096, True), (16384, False)])
+def test_larger_sectors_than_units_are_written_through_the_page_cache(
+    tmp_path, monkeypatch, sector_bytes, is_direct
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fstat", lambda _: SimpleNamespace(st_blksize=16384))
+        patch.setattr(direct_file, "_direct_alignment", lambda _: sector_bytes)
+        file = DataFile.open(tmp_path / "f", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+    flags = fcntl.fcntl(file.fd, fcntl.F_GETFL) & (os.O_DIRECT | os.O_DSYNC)
+    assert (file.is_direct, flags) == (is_direct, os.O_DIRECT if is_direct else os.O_DSYNC)
+    assert direct_file._direct_alignment(file.fd) in (0, 512, 1024, 2048, 4096)
     file.close()

@@ -31,6 +31,8 @@ HUGE_BYTES = 2 << 20
 ZEROS_BYTES = 1 << 20
 FREE_STEP_BYTES, FREE_AT_ONCE_BYTES = 1 << 20, 5 << 20
 _NO_FALLOCATE = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
+_AT_EMPTY_PATH, _STATX_DIOALIGN = 0x1000, 0x2000
+_STX_DIO_OFFSET_ALIGN = 39  # The place of that field in struct statx, in words of 32 bits.
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
@@ -69,6 +71,22 @@ def drop_cache(fd: int) -> None:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def _takes_units(fd: int) -> bool:
+    """Return whether direct I/O may use units, which a disk with larger sectors refuses."""
+    # A sector is never larger than a block, so only file systems with large blocks are asked.
+    return os.fstat(fd).st_blksize <= UNIT_BYTES or _direct_alignment(fd) <= UNIT_BYTES
+
+
+def _direct_alignment(fd: int) -> int:
+    """Return the alignment that direct I/O needs, or 0 if Linux does not say. Python has no statx."""
+    import ctypes  # noqa: PLC0415  few processes need it
+
+    statx, found = getattr(ctypes.CDLL(None), "statx", None), (ctypes.c_uint32 * 64)()
+    if statx is None or statx(fd, b"", _AT_EMPTY_PATH, _STATX_DIOALIGN, found):
+        return 0
+    return int(found[_STX_DIO_OFFSET_ALIGN])
+
+
 class DataFile:
     """An open data file. With direct I/O, offsets and sizes are multiples of ``UNIT_BYTES``."""
 
@@ -92,11 +110,15 @@ class DataFile:
         flags |= os.O_CLOEXEC
         if sys.platform == "linux" and direct:
             try:
-                return cls(os.open(path, flags | os.O_DIRECT, mode), path, is_direct=True)
+                fd = os.open(path, flags | os.O_DIRECT, mode)
             except OSError as error:
                 if error.errno != errno.EINVAL:
                     raise
-                flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT.
+            else:
+                if _takes_units(fd):
+                    return cls(fd, path, is_direct=True)
+                os.close(fd)
+            flags &= ~os.O_EXCL  # Linux creates the file before it refuses O_DIRECT.
         return cls(os.open(path, flags | os.O_DSYNC, mode), path, is_direct=False)
 
     @classmethod

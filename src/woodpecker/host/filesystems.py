@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 # On these, O_DIRECT, flock, mmap and fsync behave as ``file`` mode needs. Network, FUSE and stacked
@@ -55,13 +56,14 @@ def _mount_of(path: Path) -> tuple[str, list[str]]:
     real = os.path.realpath(path)
     best, kind, options = "", UNKNOWN, ""
     try:
-        lines = _MOUNTS.read_text().splitlines()
+        lines = os.fsdecode(_MOUNTS.read_bytes()).split("\n")
     except OSError:
         return kind, []
-    for line in lines:
+    for line in filter(None, lines):
         fields, _, rest = line.partition(" - ")
-        mount = fields.split()[4].encode().decode("unicode_escape")
+        # Linux writes a space, a tab, a line feed and a backslash in octal, and all else as it is.
+        mount = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), fields.split(" ")[4])
         inside = real == mount or real.startswith(mount.rstrip("/") + "/")
         if inside and len(mount) >= len(best):
-            best, kind, options = mount, rest.split()[0], rest.split()[-1]
+            best, kind, options = mount, rest.split(" ")[0], rest.split(" ")[-1]
     return kind, options.split(",")

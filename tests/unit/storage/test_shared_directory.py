@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -190,3 +191,17 @@ async def test_a_writer_that_overtakes_verify_leaves_no_gap(monkeypatch):
             await writer.append(b"first")
             monkeypatch.setattr(ObjectSource, "check_rest", write_first)
             assert (await log.verify()).entries == 1
+
+
+@pytest.mark.parametrize(
+    "name", [b"donn\xc3\xa9es", b"\xe9", b"a b\\040\n", b"a\xc2\xa0\xe2\x80\xa8\rb"]
+)
+def test_the_name_of_a_mount_point_makes_no_difference(tmp_path, monkeypatch, name):
+    listed = name.replace(b"\\", b"\\134").replace(b" ", b"\\040").replace(b"\n", b"\\012")
+    table = tmp_path / "mountinfo"
+    table.write_bytes(
+        b"1 1 8:1 / / rw - ext4 /dev/a rw\n2 1 0:50 / /%s rw - nfs4 a:/b rw\n" % listed
+    )
+    monkeypatch.setattr(filesystems, "_MOUNTS", table)
+    assert filesystems.file_system_of(Path("/", os.fsdecode(name), "store")) == "nfs4"
+    assert filesystems.file_system_of(Path("/store")) == "ext4"
