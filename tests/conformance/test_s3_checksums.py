@@ -145,6 +145,25 @@ async def test_a_server_that_checks_refuses_damage_and_is_not_read_back(minio, m
         assert (gateway.damages, requests, gateway.seen["PUT", "probe"]) == (0, [3, 0], 4)
 
 
+async def test_a_damaged_block_is_sent_again(minio):
+    async with behind_gateway(minio) as (gateway, url):
+        forward, damaged = gateway._forward, []
+
+        async def damage_once(request, body):
+            if b"pay 100" in body and not damaged:
+                damaged.append(body := body.replace(b"pay 100", b"pay 900"))
+            return await forward(request, body)
+
+        gateway._forward = damage_once
+        async with wp.connect(url, endpoint=gateway.endpoint, background=False, **KEYS) as client:
+            log = await client.create_log("orders")
+            async with log.open_writer() as writer:
+                await writer.append(b"pay 100")
+        async with wp.connect(url, endpoint=gateway.endpoint, read_only=True, **KEYS) as client:
+            found = [entry.payload async for entry in (await client.open_log("orders")).read()]
+    assert (len(damaged), found) == (1, [b"pay 100"])
+
+
 async def test_damage_is_found_after_a_server_has_stopped_checking(seaweed, monkeypatch):
     async with archive_on(seaweed, monkeypatch) as archive:
         gateway = archive.gateway

@@ -16,6 +16,10 @@ class StoreRefused(InvalidRequest):
     """
 
 
+class FeatureMissing(StoreRefused):
+    """A store says that it does not implement a request."""
+
+
 def is_callers_fault(error: BaseException) -> bool:
     """Return whether a server should tell its client that the request is invalid."""
     return isinstance(error, InvalidRequest) and not isinstance(error, StoreRefused)

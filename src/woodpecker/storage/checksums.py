@@ -6,6 +6,7 @@ and has refused another with a wrong one for its digest.
 the upload had ended. Uploads that end at about the same time share that request.
 [L67] Checksums never make a write fail. After any trouble with them, objects are written without one
 for a while, and their writers read them back.
+[C1042] AWS itself is never probed. It documents the check, and bills the PUTs that it refuses.
 """
 
 from __future__ import annotations
@@ -60,8 +61,9 @@ class ProbedBucket(Protocol):
 class Checksums:
     """What one process knows about the checksums of one bucket. Use it on one event loop."""
 
-    def __init__(self, bucket: ProbedBucket, runtime: Runtime) -> None:
+    def __init__(self, bucket: ProbedBucket, runtime: Runtime, *, is_aws: bool = False) -> None:
         self._bucket = bucket
+        self._is_aws = is_aws
         self._runtime = runtime
         self._probing = asyncio.Lock()
         self._is_trusted = False
@@ -97,7 +99,7 @@ class Checksums:
                 self._pause(f"it refused an upload with a checksum ({error})", LONG_PAUSE_MS)
             else:
                 self._failures = 0
-                return await self._still_refuses() and self._pauses == pauses
+                return self._is_aws or (await self._still_refuses() and self._pauses == pauses)
         await plain()
         return False
 
@@ -137,7 +139,7 @@ class Checksums:
             self._pause("the objects of an earlier probe could not be deleted", SHORT_PAUSE_MS)
             return
         pauses = self._pauses
-        is_fit = await self._accepts_right() and await self._refuses_wrong()
+        is_fit = self._is_aws or (await self._accepts_right() and await self._refuses_wrong())
         await self._clean_up()
         if is_fit and self._pauses == pauses:
             self._is_trusted, self._failures, self._reason = True, 0, ""

@@ -3,6 +3,7 @@
 Rules, each against a measured behaviour of the SDK or of a service:
 - A conditional write that may have arrived is not sent again (``cloud_policy.py``); the caller reads back.
 - A buffer the SDK gets must never change: it is sent without a copy, perhaps after a cancellation.
+- A write to S3 carries a checksum, unless the bucket refuses those. A damaged one is sent again [C1041].
 - Only S3 and GCS themselves are trusted to sort listings by bytes. Compatible services, and Azure with
   hierarchical names, put directories first; those are listed whole and sorted here.
 - The process must live a moment after the last request, or the interpreter may crash at exit.
@@ -13,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import builtins
+import logging
 import os
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -61,10 +63,13 @@ DELETE_PART_KEYS = (1000, 16, 1)
 DELETED_KEY_BYTES = 16 << 10
 # A smaller object is read back with one request, which costs less than a probe of checksums.
 CHECKED_BYTES = 4 << 20
+DAMAGED_TRIES = 3
 DRAIN_MS = 20.0
 EXIT_PAUSE_S = 0.02
 
 T = TypeVar("T")
+
+_log = logging.getLogger("woodpecker.storage")
 
 
 class CloudObjectStore:
@@ -99,7 +104,10 @@ class CloudObjectStore:
         )
         self._upload_sessions: dict[int, CloudSession] = {}  # by their time limit for a part
         self._crc_sessions: dict[Checksum, CloudSession] = {}
-        self._checksums = Checksums(self, runtime)
+        self._sends_crc = settings.scheme == "s3"
+        self._has_taken_crc = False
+        self._can_prove = cloud_config.can_prove(settings, self._env)
+        self._checksums = Checksums(self, runtime, is_aws=cloud_config.is_aws(settings, self._env))
         self.checksum_probes = 0  # sent so far; they count towards the cost
         self._long_lived: Attributes | None = (
             {"Storage-Class": settings.storage_class} if settings.storage_class else None
@@ -118,16 +126,19 @@ class CloudObjectStore:
         return self._settings.url
 
     async def create(self, key: str, data: Buffer, *, long_lived: bool = False) -> str:
-        mode: PutMode = "create" if self._has_conditions else "overwrite"  # forbidden by a header
-        return await self._put(self._creates, key, data, mode, long_lived=long_lived)
+        if self._has_conditions:
+            put = partial(self._put, key=key, data=data, mode="create", long_lived=long_lived)
+            return await self._with_checksum(key, put)
+        # A header of this session forbids overwriting.
+        return await self._put(self._creates, key, data, "overwrite", long_lived=long_lived)
 
     async def create_checked(self, key: str, data: Buffer, *, long_lived: bool = False) -> bool:
-        """See the port. Only S3 is sent checksums, and only with large objects."""
-        plain = partial(self.create, key, data, long_lived=long_lived)
-        if self._settings.scheme != "s3" or len(data) <= CHECKED_BYTES:
-            await plain()
+        """See the port. Only S3 is asked for a proof, and only for large objects."""
+        if len(data) <= CHECKED_BYTES or not self._can_prove:
+            await self.create(key, data, long_lived=long_lived)
             return False
         checked = partial(self._create_with, "right", check_key(key), data, long_lived=long_lived)
+        plain = partial(self._put, self._session, key, data, "create", long_lived=long_lived)
         return await self._checksums.create(checked, plain)
 
     async def create_probe(self, key: str, checksum: Checksum) -> None:
@@ -140,7 +151,8 @@ class CloudObjectStore:
             self._check_open()
             raise InvalidRequest(cloud_forbidding.explain_no_swap(self._settings))
         mode = await self._update_mode(key, etag)
-        return await self._put(self._session, key, data, mode, etag=etag)
+        put = partial(self._put, key=key, data=data, mode=mode, etag=etag)
+        return await self._with_checksum(key, put)
 
     async def get(
         self, key: str, *, start: int = 0, length: int | None = None
@@ -202,7 +214,8 @@ class CloudObjectStore:
             head = await read_head(source)
             size = sum(map(len, head))
             if size <= PART_BYTES:
-                await self._overwrite(key, b"".join(head), attributes)
+                put = partial(self._overwrite, key=key, body=b"".join(head), attributes=attributes)
+                await self._with_checksum(key, put)
                 return size
             is_retried = isinstance(parts, WideStream) and parts.is_retried
             upload = self._upload(key, attributes, is_retried=is_retried)
@@ -288,9 +301,35 @@ class CloudObjectStore:
                 raise self._map_write(error, key, session, etag=etag) from error
         return self._etag(result["e_tag"], result["version"])
 
-    async def _create_with(
-        self, checksum: Checksum, key: str, data: Buffer, *, long_lived: bool = False
-    ) -> None:
+    async def _with_checksum(self, key: str, put: Callable[[CloudSession], Awaitable[T]]) -> T:
+        """Write with a checksum, or without one if the bucket takes none [C1041]."""
+        # Probes go without, so they reveal Object Lock before a multipart upload is refused for it.
+        if not self._sends_crc or key.startswith("probe/"):
+            return await self._undamaged(key, partial(put, self._session))
+        try:
+            result = await self._undamaged(key, lambda: put(self._crc_session("right")))
+        except (InvalidRequest, WrongDigest) as error:
+            is_about_crc = cloud_errors.names_checksum(error.__cause__ or error)
+            if self._has_taken_crc and (isinstance(error, WrongDigest) or not is_about_crc):
+                raise
+            result = await self._undamaged(key, partial(put, self._session))
+            if self._sends_crc:
+                self._sends_crc = False
+                _log.warning("%s refuses checksums, so writes go without one: %s", self.url, error)
+        else:
+            self._has_taken_crc = self._session.is_let_in = True
+        return result
+
+    async def _undamaged(self, key: str, put: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a write that the bucket refuses for its digest, and has therefore not stored."""
+        for _ in range(DAMAGED_TRIES - 1):
+            try:
+                return await put()
+            except WrongDigest:
+                _log.warning("%s: %s was damaged on its way, and is sent again", self.url, key)
+        return await put()
+
+    def _crc_session(self, checksum: Checksum) -> CloudSession:
         if checksum not in self._crc_sessions:
             self._crc_sessions[checksum] = CloudSession(
                 self._settings, self._runtime, self._env, retries=0, crc=checksum
@@ -298,21 +337,28 @@ class CloudObjectStore:
         session = self._crc_sessions[checksum]
         # The session of wrong checksums never succeeds, although its credentials work.
         session.is_let_in |= self._session.is_let_in
-        try:
-            await self._put(session, key, data, "create", long_lived=long_lived)
-        except InvalidRequest as error:
-            if cloud_errors.has_wrong_digest(error.__cause__ or error):
-                raise WrongDigest(f"{self.url}: {key} does not have its checksum") from error
-            raise
+        return session
 
-    async def _overwrite(self, key: str, body: bytes, attributes: Attributes | None) -> None:
+    async def _create_with(
+        self, checksum: Checksum, key: str, data: Buffer, *, long_lived: bool = False
+    ) -> None:
+        await self._put(self._crc_session(checksum), key, data, "create", long_lived=long_lived)
+
+    async def _overwrite(
+        self, session: CloudSession, key: str, body: bytes, attributes: Attributes | None
+    ) -> None:
         """Write without a condition. The key determines the content, so any try may be repeated."""
-        map_error = partial(self._map_write, key=key, session=self._session)
+        map_error = partial(self._map_write, key=key, session=session)
+
+        def may_repeat(error: Exception) -> bool:
+            is_passing = isinstance(map_error(error), Unavailable | OutcomeUnknown)
+            return is_passing and not cloud_errors.has_wrong_digest(error)
+
         try:
             await self._policy.send(
                 BucketRequest("write", key, len(body)),
-                self._put_attempt(self._session, key, body, "overwrite", attributes),
-                lambda error: isinstance(map_error(error), Unavailable | OutcomeUnknown),
+                self._put_attempt(session, key, body, "overwrite", attributes),
+                may_repeat,
             )
         except cloud_errors.SDK_ERRORS as error:
             raise map_error(error) from error

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
@@ -99,7 +101,8 @@ def open_store(
     try:
         algorithm = "SHA256" if checksum else ""
         if settings.scheme == "s3" and crc == "wrong":
-            return _s3(settings, env, retry_config, algorithm="", headers=_WRONG_CRC)
+            with _without_variable("AWS_CHECKSUM_ALGORITHM"):
+                return _s3(settings, env, retry_config, algorithm="", headers=_WRONG_CRC)
         if settings.scheme == "s3":
             return _s3(settings, env, retry_config, algorithm="CRC64NVME" if crc else algorithm)
         if settings.scheme in SERVICES:
@@ -117,6 +120,29 @@ def open_store(
                 "GOOGLE_APPLICATION_CREDENTIALS to use the machine's identity"
             )
         raise InvalidRequest(f"{settings.url}: the settings are refused: {reason}") from error
+
+
+@contextmanager
+def _without_variable(name: str) -> Iterator[None]:
+    """Hide a variable from the SDK, which has no setting that turns it off."""
+    value = os.environ.pop(name, None)
+    try:
+        yield
+    finally:
+        if value is not None:
+            os.environ[name] = value
+
+
+def is_aws(settings: StoreSettings, env: Mapping[str, str]) -> bool:
+    """True if signed requests go to AWS itself, so that no proxy can drop a header unnoticed."""
+    host = urlsplit(endpoint_of(settings, env)).hostname
+    is_there = host is None or host.endswith((".amazonaws.com", ".amazonaws.com.cn"))
+    return settings.scheme == "s3" and is_there and not settings.anonymous
+
+
+def can_prove(settings: StoreSettings, env: Mapping[str, str]) -> bool:
+    """True if a checksum may prove an upload. A probe's wrong one would spoil a session of S3 Express."""
+    return settings.scheme == "s3" and (is_aws(settings, env) or not is_express(settings))
 
 
 def is_express(settings: StoreSettings) -> bool:
@@ -280,8 +306,7 @@ def _container_role(settings: StoreSettings, env: Mapping[str, str]) -> dict[str
     if not address:
         return {}
     if problem := _address_problem(address, settings, env) or cloud_container.token_problem(env):
-        cloud_container.warn_once(problem)
-        return {}
+        raise InvalidRequest(f"{settings.url}: {problem}")
     return cloud_container.container_config(address, env)
 
 

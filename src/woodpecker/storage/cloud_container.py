@@ -8,23 +8,18 @@ from __future__ import annotations
 
 import atexit
 import functools
-import logging
 import os
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from woodpecker.observability.visible import log_visibly
 from woodpecker.runtime.reloading import memory_file
 
 ADDRESS = "AWS_CONTAINER_CREDENTIALS_FULL_URI"
 TOKEN = "AWS_CONTAINER_AUTHORIZATION_TOKEN"  # noqa: S105  not a password
 # The agents of ECS and EKS, which speak plain HTTP on the container's own machine.
 AGENTS = ("169.254.170.2", "169.254.170.23", "fd00:ec2::23")
-
-_log = logging.getLogger("woodpecker.storage")
-_warned: set[str] = set()
 
 
 def overlooked_address(env: Mapping[str, str]) -> str:
@@ -41,13 +36,6 @@ def token_problem(env: Mapping[str, str]) -> str:
     if token.isascii() and token.isprintable():
         return ""
     return f"{TOKEN} cannot be sent in an HTTP header: give one line of ASCII characters"
-
-
-def warn_once(problem: str) -> None:
-    """Say why the container's role is not used. Older versions ignored it, so this is no error."""
-    if problem not in _warned:
-        _warned.add(problem)
-        log_visibly(_log, logging.WARNING, f"{problem}. Until then, the machine's role is used")
 
 
 def container_config(address: str, env: Mapping[str, str]) -> dict[str, str]:

@@ -20,7 +20,7 @@ from obstore.exceptions import (
     UnauthenticatedError,
 )
 
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.core.store_errors import FeatureMissing, StoreRefused
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -31,6 +31,7 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.storage.checksums import WrongDigest
 from woodpecker.storage.url import StoreSettings
 
 SDK_ERRORS = (BaseError, FileNotFoundError, ValueError, OSError)
@@ -65,8 +66,14 @@ _BAD_CREDENTIALS = (
 )  # fmt: skip
 _TAKEN = ("FileAlreadyExists", "ObjectAlreadyExists")  # of OSS and COS
 _DENIED = ("AccessDenied", "AllAccessDisabled", "AuthorizationPermissionMismatch")
+_WRONG_REGION = ("IllegalLocationConstraintException", "InvalidRegion", "InvalidRegionName")
 _TRY_LATER = ("RequestTimeout", "SlowDown", "ServerBusy", "InternalError", "ServiceUnavailable")
-_WRONG_DIGEST = ("BadDigest", "InvalidDigest", "XAmzContentChecksumMismatch")
+_WRONG_DIGEST = (
+    "BadDigest",
+    "InvalidDigest",
+    "XAmzContentChecksumMismatch",
+    "XAmzContentSHA256Mismatch",
+)
 _WANTS_CHECKSUM = re.compile(r"Content-MD5|x-amz-checksum", re.IGNORECASE)
 
 # Services use few statuses for many things. True: it may pass. The request was not carried out.
@@ -133,6 +140,7 @@ class Failure:
     status: int  # HTTP status, 0 if there was no answer
     code: str  # the service's own error code, or ""
     kind: str  # transport error: Connect, Timeout, Request, ... or ""
+    is_of_one_key: bool  # a bulk delete was accepted, and its response names a key that failed
     text: str
 
     @property
@@ -153,11 +161,6 @@ class Failure:
         return self.status in (429, 503) or self.code in ("SlowDown", "ServerBusy")
 
     @property
-    def is_of_one_key(self) -> bool:
-        """Whether a bulk delete was accepted, and its response names a key that failed."""
-        return self.status in (0, 200) and bool(self.code)
-
-    @property
     def may_pass(self) -> bool:
         """True if the same request may succeed later."""
         if self.status:
@@ -170,9 +173,14 @@ def take_apart(error: BaseException) -> Failure:
     status = _STATUS.search(text)
     code = _CODE.search(text)
     kind = _KIND.search(text)
+    number, name = int(status[1]) if status else 0, (code[1] or code[2]) if code else ""
+    is_of_one_key = number in (0, 200) and bool(name)
+    if is_of_one_key and name.isdecimal():  # Azure gives each deletion of a batch its own status.
+        number, name = int(name), ""
     return Failure(
-        status=int(status[1]) if status else 0,
-        code=(code[1] or code[2]) if code else "",
+        status=number,
+        code=name,
+        is_of_one_key=is_of_one_key,
         kind=kind[1] if kind else "",
         text=text,
     )
@@ -204,6 +212,11 @@ def may_need_renewal(error: BaseException) -> bool:
 def wants_checksum(error: BaseException) -> bool:
     """True if the request was refused for want of a checksum: the bucket has Object Lock."""
     return take_apart(error).status == 400 and _WANTS_CHECKSUM.search(str(error)) is not None
+
+
+def names_checksum(error: BaseException) -> bool:
+    """True if the service's reason for a refusal mentions a checksum."""
+    return "checksum" in take_apart(error).reason.lower()
 
 
 def has_wrong_digest(error: BaseException) -> bool:
@@ -305,13 +318,19 @@ def _map_status(
     error: BaseException, failure: Failure, where: str, *, is_let_in: bool
 ) -> WoodpeckerError | None:
     if isinstance(error, NotSupportedError) or failure.status == 501:
-        return StoreRefused(f"{where}: this store lacks a required feature: {failure.reason}")
+        return FeatureMissing(f"{where}: this store lacks a required feature: {failure.reason}")
     is_bare_redirect = _BARE_REDIRECT in failure.text
-    if is_bare_redirect or (300 <= failure.status < 400 and failure.status != 304):
+    is_redirect = is_bare_redirect or (300 <= failure.status < 400 and failure.status != 304)
+    if is_redirect or failure.code in _WRONG_REGION:
         reason = "the request was redirected" if is_bare_redirect else failure.reason
         return StoreRefused(
             f"{where}: the bucket is in another region or at another endpoint ({reason}); set "
             "region or endpoint, for example by adding ?region=eu-west-1 to the URL"
+        )
+    if has_wrong_digest(error):
+        return WrongDigest(
+            f"{where}: the bucket got other bytes than were sent, and did not act on them "
+            f"({failure.reason}); check the proxies on the way"
         )
     if failure.status == 429:
         return Unavailable(f"{where}: {failure.reason}: too many requests; try again later")

@@ -16,8 +16,9 @@ from woodpecker.lazy_dataclasses import dataclass
 
 _log = logging.getLogger("woodpecker.storage")
 
-# With one of these, AWS's own tools act as another identity than the profile's keys.
-_NOT_FOLLOWED = ("role_arn", "credential_process", "sso_session", "sso_start_url", "login_session")
+# AWS's own tools follow these settings before, or after, the keys of the credentials file.
+_BEFORE_KEYS = ("role_arn", "sso_session", "sso_start_url")
+_AFTER_KEYS = ("login_session", "credential_process")
 _ADVICE = "export its keys (aws configure export-credentials --format env)"
 
 _Sections = Mapping[str, Mapping[str, str]]
@@ -44,28 +45,25 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
     """Return the keys of ``profile``, else of ``AWS_PROFILE``, else of the default profile.
 
     Raises:
-        InvalidRequest: a file is unreadable, or a profile that was asked for by name is missing or
-            gets its keys in a way that is not followed.
+        InvalidRequest: a file is unreadable, a profile that was asked for by name is missing, or
+            the profile gets its keys in a way that is not followed.
     """
     wanted = _wanted(profile, env)
     name = wanted or "default"
     config_file, credentials_file = _files(env)
-    values = _values(name, _sections(config_file), _sections(credentials_file))
+    credentials = _sections(credentials_file)
+    values = _values(name, _sections(config_file), credentials)
     if wanted and not values:
         raise InvalidRequest(
             f"AWS profile {name!r} is neither in {credentials_file} nor in {config_file}"
         )
     key_id = values.get("aws_access_key_id", "")
-    setting = next((one for one in _NOT_FOLLOWED if values.get(one)), None)
-    if setting and wanted and not key_id:
+    has_first_keys = credentials.get(name, {}).get("aws_access_key_id")
+    rivals = _BEFORE_KEYS if has_first_keys else (*_BEFORE_KEYS, *_AFTER_KEYS)
+    if setting := next((one for one in rivals if values.get(one)), None):
         raise InvalidRequest(
-            f"AWS profile {name!r} has no aws_access_key_id, and {setting} is not followed: {_ADVICE}"
-        )
-    if setting:
-        used = "the keys of the profile" if key_id else "the machine's role"
-        _warn_once(
-            f"AWS profile {name!r}: {setting} is not followed, so requests use {used}. "
-            f"To act as the AWS command line does, {_ADVICE}"
+            f"AWS profile {name!r} has {setting}, which is not followed, so requests would use "
+            f"another identity: {_ADVICE}, or select a profile without it"
         )
     return AwsProfile(
         access_key_id=key_id,

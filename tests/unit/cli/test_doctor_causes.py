@@ -76,6 +76,21 @@ def test_a_refused_delete_does_not_hide_a_missing_bucket():
         assert "the bucket typo does not exist" in Cli(url).fails(4, "log", "create", "x")
 
 
+@pytest.mark.parametrize(
+    ("answer", "names", "advice"),
+    [
+        (refusal(400, "IllegalLocationConstraintException"), ["requests"], "set region"),
+        (refusal(403, "AccessDenied"), ["requests"], "check the permissions"),
+        (refusal(501, "NotImplemented"), ["create if absent", "compare and swap"], "lacks"),
+    ],
+)
+def test_only_a_missing_feature_is_blamed_on_conditional_writes(answer, names, advice):
+    with serving(lambda _: answer) as service:
+        found = failures(f"s3://bucket/wal?endpoint={service.endpoint}")
+    assert list(found) == names
+    assert advice in found[names[0]]
+
+
 def test_a_refused_delete_does_not_hide_ignored_conditions():
     with server(NO_BULK_DELETE, has_conditions=False) as (endpoint, _):
         found = failures(f"s3://bucket/wal?endpoint={endpoint}")

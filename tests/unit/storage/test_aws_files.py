@@ -1,8 +1,6 @@
-"""Requests go where the AWS files send them, and an identity that is not followed is named."""
+"""Requests go where the AWS files send them, and an identity that is not followed is refused."""
 
 from __future__ import annotations
-
-import re
 
 import pytest
 from tests.unit.storage.answers_kit import Answer, serving
@@ -86,21 +84,20 @@ def test_a_profile_may_give_only_a_region(files):
     assert "access_key_id" not in found
 
 
-@pytest.mark.parametrize(
-    ("text", "warning"),
-    [
-        (f"{KEYS}role_arn=arn:aws:iam::1:role/r", "role_arn is not followed.*the keys of the profile"),
-        ("credential_process=/bin/false", "credential_process is not followed.*the machine's role"),
-        ("sso_session=x", "sso_session is not followed.*the machine's role"),
-    ],
-)  # fmt: skip
-def test_an_identity_that_is_not_followed_is_named(files, caplog, text, warning):
-    config(files(text, **ENV_KEYS))
-    assert not caplog.messages
-    config(files(text))
-    config(files(text))
-    (message,) = caplog.messages
-    assert re.search(warning, message)
+@pytest.mark.parametrize("keys", ["", KEYS])
+@pytest.mark.parametrize("setting", ["role_arn", "credential_process", "sso_session"])
+def test_an_identity_that_is_not_followed_is_refused(files, setting, keys):
+    assert config(files(f"{keys}{setting}=x", **ENV_KEYS))["access_key_id"] == "a"
+    with pytest.raises(InvalidRequest, match=f"{setting}, which is not followed"):
+        config(files(f"{keys}{setting}=x"))
+
+
+def test_the_credentials_file_outranks_a_process_but_not_a_role(files, tmp_path):
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/credentials").write_text(f"[default]\n{KEYS}")
+    assert config(files("credential_process=x"))["access_key_id"] == "base"
+    with pytest.raises(InvalidRequest, match="role_arn"):
+        config(files("role_arn=x"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -41,6 +41,13 @@ ONE_KEY_DENIED = (
 )
 
 
+def in_batch(status):
+    """Azure accepts a batch of deletions, and answers each of them inside it."""
+    part = f"--end\r\nContent-Type: application/http\r\nContent-ID: 0\r\n\r\nHTTP/1.1 {status}"
+    body = f"{part}\r\nContent-Length: 0\r\n\r\n\r\n--end--\r\n".encode()
+    return Answer(status=202, body=body, headers={"content-type": "multipart/mixed; boundary=end"})
+
+
 def open_store(scheme: str, endpoint: str) -> CloudObjectStore:
     endpoint += "/acct" if scheme == "az" else ""
     settings = parse_store_url(f"{scheme}://bucket/p", endpoint=endpoint, **OPTIONS[scheme])
@@ -78,6 +85,9 @@ async def delete(store):
         ("s3", create, refusal(403, "AccessDenied"), InvalidRequest, "said the service"),
         ("s3", create, refusal(400, "EntityTooLarge"), InvalidRequest, "said the service"),
         ("s3", create, refusal(301, "PermanentRedirect"), InvalidRequest, "set region"),
+        ("s3", create, refusal(400, "IllegalLocationConstraintException"), InvalidRequest, "set region"),
+        ("az", delete, in_batch("403 Not authorized"), InvalidRequest, "check the permissions"),
+        ("az", delete, in_batch("503 Busy"), OutcomeUnknown, "HTTP 503"),
         ("s3", get, refusal(301, "PermanentRedirect"), InvalidRequest, "set region"),
         ("s3", get, refusal(403, "InvalidObjectState"), InvalidRequest, "archived"),
         ("s3", delete, Answer(body=ONE_KEY_DENIED), InvalidRequest, "credentials are refused"),
@@ -165,7 +175,7 @@ async def test_a_write_that_is_refused_despite_its_checksum_fails() -> None:
     with serving(lambda _: refusal(400, "InvalidRequest", CHECKSUM_WANTED)) as service:
         store = open_store("s3", service.endpoint)
         with pytest.raises(InvalidRequest, match="Content-MD5"):
-            await store.create("a", b"1")
+            await store.create("probe/a", b"1")
         assert len(service.requests) == 2
         await store.close()
 
@@ -173,8 +183,8 @@ async def test_a_write_that_is_refused_despite_its_checksum_fails() -> None:
 async def test_a_bucket_that_wants_checksums_gets_them_from_then_on() -> None:
     with serving(locked) as service:
         store = open_store("s3", service.endpoint)
-        assert await store.create("a", b"1") == "1"
-        assert await store.create("b", b"2") == "1"
+        assert await store.create("probe/a", b"1") == "1"
+        assert await store.create("probe/b", b"2") == "1"
         assert len(service.requests) == 3
         await store.close()
 

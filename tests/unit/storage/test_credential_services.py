@@ -197,7 +197,6 @@ def test_a_google_file_of_an_unsupported_type_is_refused_with_advice(cloud, tmp_
 def container(cloud, monkeypatch):
     """Serve a container's keys. ``cloud`` is needed first, because it clears the environment."""
     keys = Answer(body=json.dumps(KEYS | {"AccessKeyId": "container"}).encode())
-    monkeypatch.setattr(cloud_container, "_warned", set())
     with serving(lambda _: keys) as service:
         monkeypatch.setenv(cloud_container.ADDRESS, f"{service.endpoint}/keys")
         yield service
@@ -249,32 +248,26 @@ async def test_other_credentials_override_a_containers_role(cloud, container, ki
         (cloud_container.TOKEN, "sécret"),
     ],
 )
-async def test_an_unusable_variable_of_a_container_is_named_and_ignored(
-    cloud, container, monkeypatch, caplog, name, value
-):
+def test_an_unusable_variable_of_a_container_is_refused(cloud, container, monkeypatch, name, value):
     monkeypatch.setenv(name, value)
-    with cloud("s3") as one:
-        async with closing(one.store):
-            await one.store.get("k")
-    assert one.issuer.requests
+    with pytest.raises(InvalidRequest, match=name) as refused, cloud("s3"):
+        pass
     assert not container.requests
-    assert caplog.text.count(name) == 1
-    assert value not in caplog.text
+    assert value not in str(refused.value)
 
 
-async def test_a_containers_keys_cross_no_network_unencrypted(
-    cloud, container, monkeypatch, caplog
-):
+async def test_a_containers_keys_cross_no_network_unencrypted(cloud, container, monkeypatch):
     # The mock counts as another host.
     monkeypatch.setattr(
         cloud_config, "is_loopback", lambda url: container.endpoint + "/" not in url
     )
-    for allow_http in (False, True):
-        with cloud("s3", allow_http=allow_http) as one:
-            async with closing(one.store):
-                await one.store.get("k")
-        assert bool(container.requests) == allow_http
-    assert caplog.text.count("FULL_URI would send keys over the network unencrypted") == 1
+    with pytest.raises(InvalidRequest, match="over the network unencrypted"), cloud("s3"):
+        pass
+    assert not container.requests
+    with cloud("s3", allow_http=True) as one:
+        async with closing(one.store):
+            await one.store.get("k")
+    assert container.requests
 
 
 def test_without_files_in_memory_the_token_is_in_a_private_file(monkeypatch, tmp_path):

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.app.store.adapters import race_bucket
-from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
+from woodpecker.core.store_errors import FeatureMissing
+from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.host.filesystems import NFS3_ADVICE, file_system_of, hides_new_files, is_local
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
@@ -128,13 +129,13 @@ async def probe_conditions(objects: ObjectStore, found: Findings, *, holds_metad
             fault = await objects.probe(feature)
         except DeleteRefused as error:
             fault, undeleted = None, error
-        except (NotFound, Unavailable) as error:
+        except FeatureMissing as error:
+            fault = f"{error.code}: {error}"
+        except WoodpeckerError as error:
             # The feature could not be tried, and neither can the next one.
             name = "bucket" if isinstance(error, NotFound) else "requests"
             found.add(name, ok=False, detail=f"{error.code}: {error}")
             break
-        except WoodpeckerError as error:
-            fault = f"{error.code}: {error}"
         found.add(feature.replace("_", " "), ok=fault is None, detail=fault or "works")
     if undeleted is not None:
         found.add("delete", ok=False, detail=f"{undeleted.code}: {undeleted}")
