@@ -525,6 +525,7 @@ class Channel(Shown):
         name: str | None = None,
         trim: bool = False,
         skip_barriers: Collection[int] = (),
+        accept_growth: bool = False,
     ) -> ChannelReplica:
         """Rebuild your state, and keep it up to date. See ``woodpecker.streaming.Channel.replica``."""
         log, run = log_and_runner(snapshots)
@@ -535,6 +536,7 @@ class Channel(Shown):
             name=name,
             trim=trim,
             skip_barriers=skip_barriers,
+            accept_growth=accept_growth,
             run=run,
         )
         inner = channel_module.replica_of(

@@ -125,7 +125,7 @@ async def test_a_worker_needs_no_permission_for_the_inherited_dead_letter_channe
         settings = {"dead_letters": "dead", "max_deliveries": 3, "ack_wait_s": 7, "ordered": "key"}
         await create(await admin.open_channel("c"), shared=True, **settings)
         async with old.subscribe("s", shared=True) as worker:
-            await grow_and_send(admin)
+            await send(await admin.alter_channel("c", partitions=4, force=True))
             assert await received(worker) == ALL
         await create(old, shared=True)
         assert await old.partition(3).describe_queue("s") == await old.partition(0).describe_queue(
@@ -199,16 +199,6 @@ async def test_keys_never_move_back_to_partition_zero():
         keyed = [one async for one in old.consume(end="tail") if one.key]
         assert len(keyed) == 2 * len(ALL) + 1
         assert all(one.partition == partition_of(one.key, 4) for one in keyed)
-
-
-@on_virtual_time
-async def test_a_producer_that_stays_in_partition_zero_warns_once(caplog):
-    async with an_old_handle(1) as (admin, old), old.producer() as producer:
-        await admin.alter_channel("c", partitions=4)
-        await asyncio.sleep(1)
-        for number in range(2):
-            await producer.send_many([b"%d" % number])
-        assert caplog.text.count("writes only to partition 0") == 1
 
 
 @on_virtual_time

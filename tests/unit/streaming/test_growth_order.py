@@ -129,6 +129,15 @@ async def test_a_growth_that_has_cut_only_some_partitions_is_finished(monkeypatc
 
 
 @on_virtual_time
+async def test_partitions_are_added_under_an_ordered_queue_only_by_force():
+    async with database(2) as db, db.rows.subscribe("steps", shared=True, ordered="key"):
+        with pytest.raises(InvalidRequest, match=r"'steps' .* ordered by key.*--force"):
+            await db.client.alter_channel("rows", partitions=3)
+        assert (await db.client.open_channel("rows")).partitions == 2
+        assert (await db.client.alter_channel("rows", partitions=3, force=True)).partitions == 3
+
+
+@on_virtual_time
 async def test_an_ordered_queue_neither_begins_nor_is_reset_before_a_cut():
     async with database(2) as db:
         await write_through(db, (2, 3))

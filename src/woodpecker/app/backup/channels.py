@@ -35,7 +35,7 @@ from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import default_retention
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
-from woodpecker.streaming.core.features import JOINS, PARTIAL_RESTORES
+from woodpecker.streaming.core.features import GROWTH_CUTS, JOINS, PARTIAL_RESTORES, needs_level
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
@@ -136,6 +136,7 @@ class ChannelRestore:
         )
         async with new_log(self._env, wanted, mode, fold.next_seq) as log:
             await self._copy_messages(log, fold, vcid, decided)
+            rules.finish_growth(fold)
             originals = await self._originals(vcid)
             last = (await self._records.load(VCHANNELS.key(topic.name))).record
             await save_fork(
@@ -154,6 +155,7 @@ class ChannelRestore:
                 retention_age_s=topic.retention_age_s,
                 own_log=topic.own_log,
                 covered=topic.covered,
+                first_partitions=topic.first_partitions,
                 single_subscriptions=topic.single_subscriptions,
             )
             await ask_coordinator(self._service, finish, self._what, changes=True)
@@ -344,6 +346,8 @@ class ChannelRestore:
         features = (await self._records.load(FEATURES)).record
         # Members below this level would load a large slice whole [C578].
         has_joins = features is not None and features.level >= JOINS
+        if fold.growths and (features is None or features.level < GROWTH_CUTS):
+            raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))
         for pchannel, new in by_log.items():
             source = await self._backup.fold(pchannel)
             sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}

@@ -381,6 +381,10 @@ def alter(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
     protected: Protected = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Add the partitions even if a queue is ordered by key."),
+    ] = False,
 ) -> None:
     """Change the settings of a channel.
 
@@ -411,6 +415,7 @@ def alter(
             compact=compaction,
             retention_bytes=retention_bytes,
             protected=protected,
+            force=force,
         )
         facts = {field: getattr(channel, field) for field in ALTERED}
         if channel.settings_withheld:

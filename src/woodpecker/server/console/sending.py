@@ -8,7 +8,6 @@ from woodpecker.server.console.asked import Sending
 from woodpecker.server.console.backend import READ_ONLY, Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.channels.partitioning import partition_of
 
 
 class Sent(Answer):
@@ -32,7 +31,7 @@ async def send_message(backend: Backend, asked: Sending) -> Sent:
         if given.partition is not None:
             number = given.partition
         elif message.key is not None:
-            number = partition_of(message.key, channel.partitions)
+            number = channel.partition_of(message.key)
         else:
             number = int(backend.runtime.random() * channel.partitions)
         async with channel.partition(number).producer() as producer:

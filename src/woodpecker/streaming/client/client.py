@@ -301,6 +301,7 @@ class StreamingClient:
         compact: bool | Compaction | None = None,
         retention_bytes: int | None = None,
         protected: bool | None = None,
+        force: bool = False,
     ) -> Channel:
         """Change the given options of a channel, and return a new handle to it.
 
@@ -314,8 +315,10 @@ class StreamingClient:
             compact: Turn compaction on or off. This does not change retention by age or size.
             retention_bytes: The size limit of each partition. 0 removes the limit.
             protected: Turn the protection against deleting the channel on or off.
+            force: Add the partitions even if a queue is ordered by key. A key's new jobs may then
+                run before its waiting ones.
         Raises:
-            InvalidRequest: An option is invalid.
+            InvalidRequest: An option is invalid, or a queue is ordered by key.
             NotFound: There is no such channel.
             AlreadyExists: A new partition would get a name, such as ``orders:3``, that a separate
                 channel already has.
@@ -334,6 +337,7 @@ class StreamingClient:
             compact=None if compact is None else bool(compact),
             retention_bytes=checked_amount("retention_bytes", retention_bytes),
             activate=tuple(settings),
+            force=force is True,
         )
         announcements = self._layouts.announcements
         try:

@@ -23,7 +23,7 @@ from woodpecker.streaming.coordinator.aligning import align_ticks
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
-from woodpecker.streaming.coordinator.growing import cut_all
+from woodpecker.streaming.coordinator.growing import check_queues, cut_all
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.mirrors import (
     align_added,
@@ -41,7 +41,7 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
-from woodpecker.streaming.core.features import ARCHIVE, GROWTH_CUTS
+from woodpecker.streaming.core.features import ARCHIVE, GROWTH_CUTS, QUEUES
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -342,6 +342,8 @@ class Changes:
             text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         least = max(record.partitions, record.growing_to)
+        if count > least and not request.force and await find_level(self._records) >= QUEUES:
+            await check_queues(self._owners, record)
         if (count := max(count, least)) > record.partitions:
             await self._partitions.check(record.name, count)
             # Without ``first_partitions``, only its being younger tells an added partition.

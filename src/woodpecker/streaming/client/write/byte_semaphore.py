@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 
@@ -35,7 +37,7 @@ class ByteSemaphore:
         self._line: deque[_Ticket] = deque()
         # The waiters with an item that have their bytes but have not run yet, and the holder.
         self._admitted = 0
-        self._is_held = False
+        self._is_held = self._is_paused = False
 
     def take(self, size_bytes: int) -> bool:
         """Acquire the bytes without waiting. Return False if they do not fit or others wait."""
@@ -139,11 +141,24 @@ class ByteSemaphore:
         while self._line:
             self._admit(self._line.popleft())
 
+    @contextmanager
+    def emptied(self) -> Iterator[None]:
+        """Admit all present waiters, and keep later ones out until the end of the block."""
+        self.open_up()
+        self._is_paused = True
+        self._admitted += 1
+        try:
+            yield
+        finally:
+            self._is_paused = False
+            self._admitted -= 1
+            self._let_in()
+
     def _has(self, size_bytes: int) -> bool:
         return self.taken_bytes == 0 or self.taken_bytes + size_bytes <= self.limit_bytes
 
     def _let_in(self) -> None:
-        while self._line:
+        while self._line and not self._is_paused:
             ticket = self._line[0]
             if self._is_held:
                 ticket = next((one for one in self._line if one.is_in_transaction), ticket)

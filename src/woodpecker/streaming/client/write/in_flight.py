@@ -18,6 +18,9 @@ flight until it gets a response.
   It is sent again only when a later batch needs it out of the way, and never in a new session.
 - [C1021] If a batch of several calls is refused as invalid, its parts take its place before the hole
   is closed. No more than ``IN_FLIGHT`` batches are ever unanswered, however many are numbered.
+- [C962] A batch that is refused for an outdated number of partitions is not in the log, and no later
+  one can be written while its sequence number is unused. So the session is abandoned, and its
+  producer may send them all to other partitions. Until then, nothing that is in flight moves.
 - Drafts that have had to wait for room may leave as one batch, by the rules of ``merging.py``.
 - A transaction that has lost a batch loses all its later batches except the abort, so that no part
   of it is ever committed.
@@ -37,7 +40,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
 from woodpecker.streaming.client.write.merging import MergeLimits, traits_of
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import GROWN, ErrorCode, Refusal
 from woodpecker.streaming.frames import Batch
 
 CUT_BYTES = 256 << 10  # an open draft closes at this size
@@ -72,12 +75,14 @@ class Draft:
     refusal: Refusal | None = None  # the last refusal that it received
     is_submitted: bool = False  # holds a message from ``submit``, whose future may be ignored
     is_orphan: bool = False
+    divided_by: int = 0  # the number of partitions that its keys were divided by, if that matters
 
     def takes(self, other: Draft) -> bool:
         """Return whether ``other`` can be merged into this draft."""
         return (
             self.is_open
             and self.txn == other.txn
+            and self.divided_by == other.divided_by
             and self.ephemeral == other.ephemeral
             and not (other.abort or other.begin or other.join)
             and (other.is_open or other.commit)
@@ -99,11 +104,13 @@ class Draft:
 
     def frame(self, session: int, vcid: int, grant_tick: int) -> Batch:
         """Return the frame in which this draft is sent."""
+        messages = to_columns(self.messages)
         return Batch(
             session=session,
             sequence=self.sequence,
             vcid=vcid,
-            messages=to_columns(self.messages),
+            messages=messages,
+            divided_by=self.divided_by if messages.keys or self.commit else 0,
             txn_number=self.txn,
             begin=self.begin,
             commit=self.commit,
@@ -164,6 +171,9 @@ class InFlightWindow:
         self.is_forgotten = False  # start a new session once all responses are in
         self.is_behind = False  # the waiting drafts have found the window or the credit full
         self.accepted_bytes = 0  # since the leader last said to wait
+        self.follows_growth = False  # its producer moves the drafts of an outdated session
+        self.outdated_by = 0  # the number of partitions with which the leader has refused it [C962]
+        self.holds_back = False  # no waiting draft is sent, because its keys are about to move
         self._next = 0
         self._hole_at: int | None = None  # the lowest sequence number that was dropped
         self._broken: set[int] = set()  # transactions that lost a batch
@@ -252,7 +262,9 @@ class InFlightWindow:
 
     def next_draft(self, now_ms: float) -> Draft | None:
         """Return the draft to send next, or None. It stays here until ``sent`` is called."""
-        if self.is_forgotten or (self._hole_at is not None and not self._close_hole()):
+        if self.is_forgotten or self.outdated_by:
+            return None
+        if self._hole_at is not None and not self._close_hole():
             return None
         # The program may have turned to a new producer, and sent these messages again there.
         if not self.waiting and self.flying and self.flying[-1].is_orphan:
@@ -261,7 +273,7 @@ class InFlightWindow:
             if not draft.is_out:
                 return draft if now_ms >= self._paused_until_ms else None
         # While an orphan is unanswered, any batch that is sent would end up in doubt as well.
-        if not self.waiting or (self.flying and self.flying[0].is_orphan):
+        if not self.waiting or self.holds_back or (self.flying and self.flying[0].is_orphan):
             return None
         head = self.waiting[0]
         # Ephemerals have no sequence number, so a later batch could pass one that is refused.
@@ -288,6 +300,7 @@ class InFlightWindow:
             if (
                 keys is None
                 or not draft.may_merge
+                or draft.divided_by != head.divided_by
                 or draft.deadline_ms > latest_ms
                 or count + len(draft.messages) > limits.messages
                 or frame_bytes + draft.size_bytes > limits.size_bytes
@@ -365,6 +378,9 @@ class InFlightWindow:
             # The leader does not know batches that were acknowledged, so the session is lost.
             refusal = Refusal(kind=ErrorCode.EXPIRED, message=refusal.message)
         draft.refusal = refusal
+        is_outdated = refusal.reason == GROWN and refusal.actual > draft.divided_by
+        if is_outdated and self.follows_growth and draft.txn == NO_TXN:
+            return draft, self._on_outdated(draft, refusal.actual)
         if refusal.kind is ErrorCode.EXPIRED:
             self.on_expired()
         verdict = judge(draft, refusal, may_renew=is_anonymous and not self.has_cut)
@@ -380,6 +396,33 @@ class InFlightWindow:
         elif verdict is BatchVerdict.RENEW:
             self.is_forgotten = True
         return draft, verdict
+
+    def _on_outdated(self, draft: Draft, count: int) -> BatchVerdict:
+        """Abandon the session once every earlier batch has its response [C962]."""
+        if draft is not self.flying[0]:
+            return BatchVerdict.AGAIN
+        for later in self.flying:
+            later.was_cut = False
+        self.is_forgotten, self.outdated_by = True, count
+        return BatchVerdict.RENEW
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no batch for which a caller waits can still be written in this session [C962]."""
+        return self.is_quiet if self.outdated_by else all(one.is_orphan for one in self.flying)
+
+    def take_unwritten(self) -> list[Draft]:
+        """Remove and return the drafts of a settled window, oldest first, as if they were new."""
+        taken = [one for one in (*self.flying, *self.waiting) if not one.is_orphan]
+        self.waiting.clear()
+        if self.outdated_by:
+            self.flying.clear()
+            self._renumber()
+            self.outdated_by = 0
+        for draft in taken:
+            if draft.sequence >= 0:
+                draft.sequence, draft.was_cut, draft.refusal = -1, False, None
+        return taken
 
     def _on_ephemeral_refused(
         self, refusal: Refusal, now_ms: float
@@ -406,7 +449,7 @@ class InFlightWindow:
     def on_break(self) -> list[Draft]:
         """Mark all unanswered batches as cut after a stream ends. Return the lost ephemerals."""
         for draft in self.flying:
-            draft.was_cut = draft.was_cut or draft.is_out
+            draft.was_cut = (draft.was_cut or draft.is_out) and not self.outdated_by
             draft.is_out = False
         self.is_forgotten = self.is_forgotten and not self.has_cut
         lost, self.ephemerals = list(self.ephemerals), deque()

@@ -20,8 +20,9 @@ async def send_large(env: Environment, session: ProducerSession, message: Messag
     If it is aborted, it is sent again whole, unless that would put it behind a later call.
     """
     give_up_ms = env.runtime.monotonic_ms() + env.timeout_ms
+    divided_by = session.divided_by if message.key else 0
     while True:
-        number, sent = await _queue_pieces(session, message, env.settings.chunk_bytes)
+        number, sent = await _queue_pieces(session, message, env.settings.chunk_bytes, divided_by)
         queued = session.queued_calls
         try:
             position: Position = await sent[-1]
@@ -42,7 +43,7 @@ async def send_large(env: Environment, session: ProducerSession, message: Messag
 
 
 async def _queue_pieces(
-    session: ProducerSession, message: Message, step_bytes: int
+    session: ProducerSession, message: Message, step_bytes: int, divided_by: int
 ) -> tuple[int, list[asyncio.Future[Any]]]:
     """Return the number of the transaction, which the caller must end, and each piece's future."""
     await session.room.hold()
@@ -58,7 +59,7 @@ async def _queue_pieces(
                 draft = session.draft([piece], piece.size_bytes)
                 if not sent:
                     number, draft.begin = session.number_transaction(), True
-                draft.txn = number
+                draft.txn, draft.divided_by = number, divided_by
                 draft.commit = draft.join = start == starts[-1]
                 sent.append(session.put(draft))
         except BaseException as error:

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterable
+from contextlib import ExitStack
+from itertools import chain
 from reprlib import repr as brief
 from typing import Self
 
 from woodpecker.errors import InvalidRequest, Overloaded, Unavailable, WoodpeckerError
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
+from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.client.write.names import fence_other_form, numbered
 from woodpecker.streaming.client.write.producer import Producer, Transaction
+from woodpecker.streaming.client.write.session import ProducerSession
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
 
 STICK_BYTES = 16 << 10  # of messages without a key, before they go to another partition
-
-_log = logging.getLogger("woodpecker.streaming")
+SETTLE_MS = 5.0  # between two looks at the batches in flight, while keys wait to be moved
 
 
 class PartitionedProducer(Producer):
@@ -40,10 +42,8 @@ class PartitionedProducer(Producer):
         self._lanes = lanes
         self._layout = layout
         self._parts: list[Producer] = [self]
-        self._tasks = TaskSet(env.runtime)
-        self._adding = asyncio.Lock()
-        self._keeps_to_first = False
-        self._has_moved_keys = False  # a key has gone to another partition than 0
+        self._following: asyncio.Task[None] | None = None
+        self._wakeup = Wakeup()  # of that task
         self._at = 0  # the partition for messages without a key
         self._sent_bytes = 0  # there
 
@@ -62,7 +62,9 @@ class PartitionedProducer(Producer):
             self._session_name = numbered(self.name, 0)
         try:
             await super().open()
-            await self._open_added()
+            self._include([])
+            while added := await self._open_added():
+                self._include(added)
             if self.name is not None:
                 await self._fence_other_forms(self.name)
         except BaseException:
@@ -79,50 +81,101 @@ class PartitionedProducer(Producer):
             parts = self._parts
             await together(lambda at: fence_other_form(parts[at], name, at), range(len(parts)))
 
-    async def _open_added(self) -> None:
-        while infos := self._layout.partitions[len(self._parts) :]:
-            added = [
-                Producer(
-                    self._env,
-                    self._lanes.produce(info.pchannel),
-                    info,
-                    self.name and numbered(self.name, number),
-                    self._queue_max_bytes,
-                )
-                for number, info in enumerate(infos, len(self._parts))
-            ]
-            for part in added:
-                part._submissions = self._submissions  # noqa: SLF001  its own base class
-            try:
-                await together(Producer.open, added)
-            except BaseException:
-                await together(Producer._leave, added)  # noqa: SLF001  the same
-                raise
-            self._parts += added
+    async def _open_added(self) -> list[Producer]:
+        """Return open producers for the partitions that have none. The caller must include them."""
+        added = [
+            Producer(
+                self._env,
+                self._lanes.produce(info.pchannel),
+                info,
+                self.name and numbered(self.name, number),
+                self._queue_max_bytes,
+            )
+            for number, info in enumerate(self._layout.partitions)
+            if number >= len(self._parts)
+        ]
+        for part in added:
+            part._submissions = self._submissions  # noqa: SLF001  its own base class
+        try:
+            await together(Producer.open, added)
+        except BaseException:
+            await together(Producer._leave, added)  # noqa: SLF001  the same
+            raise
+        return added
+
+    def _include(self, added: list[Producer]) -> None:
+        """Divide the keys of new calls among these partitions too."""
+        self._parts = [*self._parts, *added]
+        for part in self._parts:
+            session = part.session
+            session.divided_by = len(self._parts)
+            session.window.follows_growth, session.on_outdated = self.name is None, self._on_growth
+        if added:
             self._at = int(self._env.runtime.random() * len(self._parts))
-            self._route = None if self._keeps_to_first else self._part_for
+            self._route = self._part_for
+
+    # --- following a growth [C962] ---
 
     def _on_growth(self) -> None:
-        if self._keeps_to_first:
-            self._warn_of_staying()
-        self._tasks.spawn(self._follow(), f"new partitions of {self._info.name}")
+        self._wakeup.wake()
+        if self._following is None or self._following.done():
+            name = f"new partitions of {self._info.name}"
+            self._following = self._env.runtime.spawn(self._follow(), name)
 
     async def _follow(self) -> None:
-        async with self._adding:
-            while not self._keeps_to_first:
-                try:
-                    await self._open_added()
-                except (Unavailable, Overloaded):
-                    await self._env.runtime.sleep_ms(RETRY_MS)
+        layout = self._layout
+        while (wanted := self._outdated_by()) or len(layout.partitions) > len(self._parts):
+            try:
+                # The leaders know a number before the coordinator publishes it.
+                if len(layout.partitions) >= wanted or len(await layout.current()) >= wanted:
+                    await self._move_keys(await self._open_added())
                     continue
-                except WoodpeckerError as error:
-                    _log.warning("a producer does not use the new partitions: %s", error)
+            except (Unavailable, Overloaded):
+                pass
+            except WoodpeckerError as error:
+                for part in self._parts:
+                    part.session.end(None, f"the added partitions cannot be used: {error}")
                 return
+            await self._wakeup.wait(RETRY_MS)
+
+    def _outdated_by(self) -> int:
+        return max(part.session.window.outdated_by for part in self._parts)
+
+    async def _move_keys(self, added: list[Producer]) -> None:
+        """Wait until nothing is in flight, and then move the queued keys in the order of the calls."""
+        windows = [part.session.window for part in self._parts]
+        try:
+            for window in windows:
+                window.holds_back = True
+            while not all(window.is_settled for window in windows):
+                await self._env.runtime.sleep_ms(SETTLE_MS)
+        finally:
+            self._include(added)
+        sessions = [part.session for part in self._parts]
+        self._redistribute(sessions)
+        # The calls that were waiting for room have chosen their partitions by the old number.
+        with ExitStack() as rooms:
+            for session in sessions:
+                session.window.holds_back = True
+                rooms.enter_context(session.room.emptied())
+            await self._env.runtime.sleep_ms(0)
+            self._redistribute(sessions)
+        for session in sessions:
+            session.window.holds_back = False
+            session.wake(session)
+
+    @staticmethod
+    def _redistribute(sessions: list[ProducerSession]) -> None:
+        moved = [one.take_moved(number, len(sessions)) for number, one in enumerate(sessions)]
+        for home, draft in chain.from_iterable(moved):
+            sessions[home].adopt(draft)
+
+    # --- sending and closing ---
 
     async def _leave(self) -> None:
         self._layout.followers.pop(self, None)
         try:
-            await cancel_and_wait(*self._tasks)
+            await cancel_and_wait(self._following)
         finally:
             await together(Producer._leave, self._parts)  # noqa: SLF001  its own base class
 
@@ -130,8 +183,6 @@ class PartitionedProducer(Producer):
         self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
     ) -> list[Position]:
         """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
-        if self._keeps_to_first:
-            return await super().send_many(messages, ephemeral=ephemeral)
         batch, part = as_items(messages), self._parts[0]
         keys = {None if isinstance(item, bytes) else item.key for item in batch}
         if len(keys) > 1 or None in keys:
@@ -142,7 +193,8 @@ class PartitionedProducer(Producer):
         return await Producer.send_many(part, batch, ephemeral=ephemeral)
 
     async def _wait_for_queued(self) -> None:
-        await together(lambda part: part.session.flush(), self._parts)
+        # One step finds all drafts, which may move between the sessions.
+        await ProducerSession.flush(*(part.session for part in self._parts))
 
     async def ready(self) -> None:
         """See ``Producer``: all partitions have room."""
@@ -160,9 +212,8 @@ class PartitionedProducer(Producer):
 
     def check_atomic(self, messages: list[Item]) -> None:
         """See ``Producer``."""
-        if not self._has_moved_keys:
+        if (count := len(self._parts)) == 1:
             return
-        count = len(self._parts)
         for item in messages:
             key = None if isinstance(item, bytes) else item.key
             if key is not None and (number := partition_of(key, count)):
@@ -174,35 +225,14 @@ class PartitionedProducer(Producer):
                 )
 
     def _need_one(self, what: str) -> None:
-        """Let a program that opened the channel with one partition continue there, or refuse.
-
-        All later messages then go to partition 0 too, so that each key stays in order. If keys have
-        already gone to other partitions, they stay there, and ``check_atomic`` refuses them.
-        """
+        """Refuse, unless the handle was opened with one partition. Then ``check_atomic`` decides."""
         if self._info.partitions > 1:
             self._layout.require_one(what)
-        if self._has_moved_keys or self._keeps_to_first:
-            return
-        self._keeps_to_first, self._route = True, None
-        if len(self._layout.partitions) > 1:
-            self._warn_of_staying()
-
-    def _warn_of_staying(self) -> None:
-        _log.warning(
-            "channel %r has grown to %d partitions, but one of its producers writes only to "
-            "partition 0, because it uses transactions or batches without a common key; give "
-            "each partition a producer of its own with channel.partition(number).producer()",
-            self._info.name,
-            len(self._layout.partitions),
-        )
 
     def _part_for(self, item: Item) -> Producer:
         message = as_message(item)
         if message.key is not None:
-            number = partition_of(message.key, len(self._parts))
-            if number:
-                self._has_moved_keys = True
-            return self._parts[number]
+            return self._parts[partition_of(message.key, len(self._parts))]
         if self._sent_bytes >= STICK_BYTES:
             self._at, self._sent_bytes = (self._at + 1) % len(self._parts), 0
         self._sent_bytes += message.size_bytes

@@ -387,6 +387,8 @@ class ProduceLane:
                 self._leave_hole(session)
             case BatchVerdict.RENEW:
                 session.standing = AttachState.AWAY
+                if session.window.outdated_by:
+                    session.on_outdated()
             case BatchVerdict.END:
                 self._end(session, draft.refusal or refusal)
             case BatchVerdict.REROUTE:

@@ -222,9 +222,11 @@ class Producer:
             message = as_message(message)
             message.check(self._env.settings)
             return await send_large(self._env, session, message)
-        size_bytes = self.check_batch([message])
+        size_bytes, divided_by = self.check_batch([message]), session.divided_by
         await session.room.enter(size_bytes)
-        result = await self._put([message], size_bytes, is_open=True, ephemeral=ephemeral)
+        result = await self._put(
+            [message], size_bytes, divided_by, is_open=True, ephemeral=ephemeral
+        )
         assert not isinstance(result, list)
         return result
 
@@ -245,10 +247,10 @@ class Producer:
         session = self.session
         if not batch:
             return []
-        size_bytes = self.check_batch(batch)
+        size_bytes, divided_by = self.check_batch(batch), session.divided_by
         await session.room.enter(size_bytes)
         result = await self._put(
-            batch, size_bytes, count=len(batch), is_open=False, ephemeral=ephemeral
+            batch, size_bytes, divided_by, count=len(batch), is_open=False, ephemeral=ephemeral
         )
         return result if isinstance(result, list) else []
 
@@ -291,7 +293,9 @@ class Producer:
                 raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
             self._submissions.must_wait = True
             session.room.overdraw(size_bytes)
-        future: asyncio.Future[Any] = self._put([message], size_bytes, is_open=True)
+        future: asyncio.Future[Any] = self._put(
+            [message], size_bytes, session.divided_by, is_open=True
+        )
         session.window.waiting[-1].is_submitted = True
         return future
 
@@ -391,6 +395,7 @@ class Producer:
         self,
         messages: list[Item],
         size_bytes: int,
+        divided_by: int,
         *,
         count: int | None = None,
         is_open: bool,
@@ -400,7 +405,7 @@ class Producer:
         session = self._session
         assert session is not None
         draft = session.draft(messages, size_bytes)
-        draft.is_open, draft.ephemeral = is_open, ephemeral
+        draft.is_open, draft.ephemeral, draft.divided_by = is_open, ephemeral, divided_by
         return session.put(draft, count)
 
 
@@ -431,6 +436,7 @@ class Transaction:
         self.position: Position | None = None
         self._producer = producer
         self._number = NO_TXN  # until its first batch
+        self._divided_by = 0  # as its first key was, so that a cut before its commit refuses it
         self._keep_alive_ms = int(keep_alive_s * 1000)
         self._error: WoodpeckerError | None = None  # the first failure: nothing can be committed
         self._is_over = True  # not begun
@@ -474,6 +480,8 @@ class Transaction:
             return
         self._producer.check_atomic(messages)
         size_bytes = self._producer.check_batch(messages)
+        if not self._divided_by and any(as_message(item).key for item in messages):
+            self._divided_by = self._producer.session.divided_by
         await self._producer.session.room.enter(size_bytes, is_in_transaction=True)
         try:
             await self._put(messages, size_bytes)
@@ -495,7 +503,7 @@ class Transaction:
             self._number = session.number_transaction()
             draft.begin, draft.keep_alive_ms = True, self._keep_alive_ms
         draft.txn, draft.commit, draft.abort = self._number, commit, abort
-        draft.is_open = not (commit or abort)
+        draft.is_open, draft.divided_by = not (commit or abort), self._divided_by
         return session.put(draft)  # type: ignore[return-value]  # whatever its result is
 
     async def __aenter__(self) -> Self:

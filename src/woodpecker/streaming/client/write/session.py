@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from enum import Enum, auto
 from typing import Any
 
-from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, Overloaded, WoodpeckerError
+from woodpecker.errors import (
+    Closed,
+    InvalidRequest,
+    NotWritten,
+    OutcomeUnknown,
+    Overloaded,
+    WoodpeckerError,
+)
 from woodpecker.runtime.senders import Submissions
 from woodpecker.streaming.client.connection.failures import as_error, unknown, unwritten
 from woodpecker.streaming.client.environment import Environment
@@ -17,6 +25,7 @@ from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
 from woodpecker.streaming.client.write.dividing import divide
 from woodpecker.streaming.client.write.in_flight import IN_FLIGHT, NO_TXN, Draft, InFlightWindow
 from woodpecker.streaming.client.write.merging import MOST_BYTES, MergeLimits
+from woodpecker.streaming.core.channels.partitioning import common_partition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position, position_in, positions
 from woodpecker.streaming.frames import Ack, Attach, Attached
@@ -142,7 +151,7 @@ def _part_of(draft: Draft, calls: list[Waiter], numbers: Sequence[int]) -> Draft
     """Return a draft with only those of a draft's calls that have these indexes."""
     part = Draft(
         messages=[], size_bytes=0, deadline_ms=draft.deadline_ms, sequence=draft.sequence,
-        is_submitted=draft.is_submitted,
+        is_submitted=draft.is_submitted, ephemeral=draft.ephemeral, divided_by=draft.divided_by,
     )  # fmt: skip
     for number in numbers:
         call = calls[number]
@@ -172,6 +181,8 @@ class ProducerSession:
         credit_bytes: its part of the stream's credit, when it last got an ack.
         obstacle: the last refusal other than GAP, which is why later batches get GAP.
         submissions: keeps the failures of ``submit``. Its producer replaces this with its own.
+        divided_by: the number of partitions by which new calls divide their keys, or 0 [C961].
+        on_outdated: tells its producer that the leader has refused that number.
         queued_calls: counts the drafts that were queued, other than aborts.
     """
 
@@ -199,7 +210,8 @@ class ProducerSession:
         self.credit_bytes = 0
         self.obstacle: Refusal | None = None
         self.submissions = env.senders.new_submissions()
-        self.queued_calls = 0
+        self.queued_calls = self.divided_by = 0
+        self.on_outdated: Callable[[], object] = int
         self._follows_credit = True
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.ended_by: WoodpeckerError | None = None
@@ -276,11 +288,61 @@ class ProducerSession:
         tail.is_submitted = True
         return future
 
-    async def flush(self) -> None:
-        """Wait for all drafts that were queued so far. Raises: the first error among them."""
-        drafts = list(self.window.drafts())
+    async def flush(self, *others: ProducerSession) -> None:
+        """Wait for all drafts that these sessions have queued. Raises: the first error among them."""
+        drafts = [draft for session in (self, *others) for draft in session.window.drafts()]
         if drafts:
             await Flush(drafts).future
+
+    def take_moved(self, number: int, count: int) -> list[tuple[int, Draft]]:
+        """Divide the keys of this settled session among ``count`` partitions [C962].
+
+        Returns: the drafts that leave partition ``number``, in order, each with its new partition.
+        """
+        self.divided_by, moved = count, []
+        for draft in self.window.take_unwritten():
+            # A transaction keeps its number, so the leader refuses it if it has keys.
+            is_moving = draft.txn == NO_TXN and draft.divided_by != count
+            for home, part in (
+                self._by_home(draft, number, count) if is_moving else [(number, draft)]
+            ):
+                if home == number:
+                    self.window.waiting.append(part)
+                else:
+                    self.room.leave(part.size_bytes)
+                    moved.append((home, part))
+        return moved
+
+    def _by_home(self, draft: Draft, number: int, count: int) -> list[tuple[int, Draft]]:
+        """Divide a draft by the partitions of its calls, and fail a call that has several."""
+        draft.divided_by = count
+        waiters = list(_unmerged(draft.waiters))
+        calls = [one for one in waiters if isinstance(one, Waiter)]
+        numbers = defaultdict[int | None, list[int]](list)
+        for at, call in enumerate(calls):
+            items = draft.messages[call.first : call.first + (call.count or 1)]
+            keys = (item.key for item in items if not isinstance(item, bytes))
+            numbers[common_partition(keys, count, number)].append(at)
+        parts = {home: _part_of(draft, calls, some) for home, some in numbers.items()}
+        for flush in waiters:
+            if isinstance(flush, Flush):
+                flush.follow(list(parts.values()))
+                flush.forget_one()
+        if None in parts:
+            text = (
+                f"{self.what} has grown to {count} partitions, so the keys of this batch no longer "
+                "belong to one. It was not written: divide it with partition_of"
+            )
+            self.fail(parts[None], InvalidRequest(text))
+        return [(home, part) for home, part in parts.items() if home is not None]
+
+    def adopt(self, draft: Draft) -> None:
+        """Queue a draft that ``take_moved`` has taken from another session."""
+        self.room.overdraw(draft.size_bytes)
+        if self.ended_by is None:
+            self.window.waiting.append(draft)
+        else:
+            self.fail(draft, NotWritten(f"{self.ended_by}; this message was not written"))
 
     async def begin_transaction(self) -> None:
         """Take a slot for one more transaction, waiting while too many are open.
@@ -423,7 +485,11 @@ class ProducerSession:
     def _report(self, draft: Draft, error: WoodpeckerError) -> None:
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
-            waiter.fail(error, self.submissions if draft.is_submitted else None)
+            # A refused abort loses no message, and its transaction has raised the first error.
+            if draft.abort and isinstance(waiter, Flush):
+                waiter.forget_one()
+            else:
+                waiter.fail(error, self.submissions if draft.is_submitted else None)
 
     def fail_broken(self) -> None:
         """Fail the remaining drafts of transactions that have lost a batch."""

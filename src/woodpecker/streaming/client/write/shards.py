@@ -16,8 +16,7 @@ from woodpecker.streaming.core.channels.partitioning import moved_to
 class ShardProducer(PartitionProducer):
     """Refuses a key that added partitions have moved away since the program divided its keys.
 
-    Other writers send that key to its new partition. Only ticks would then order its messages, and
-    those of two logs can be seconds apart after a crash.
+    Other writers send that key to its new partition. No cut would then order its messages.
 
     Args:
         whole: the layout of the handle that this partition's handle came from.
@@ -54,6 +53,8 @@ class ShardProducer(PartitionProducer):
 
     def _check_keys(self, messages: list[Item]) -> None:
         count, number = len(self._whole.partitions), self._layout.first_number
+        # The leader may know of a growth before this client does [C961].
+        self.session.divided_by = count if self._whole.divided_by else 0
         if not (earlier := self._whole.divided_by - {count}):
             return
         for item in messages:

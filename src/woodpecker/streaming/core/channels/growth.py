@@ -56,8 +56,8 @@ def refusal_of(divided_by: int, cuts: Cuts, name: str) -> Refusal | None:
         return None
     text = (
         f"channel {name!r} has grown to {count} partitions, but these messages were divided among "
-        f"{divided_by}. They were not written, because their keys could lose their order: open "
-        "the channel and the producer again, and send them by the new number"
+        f"{divided_by}. They were not written, because their keys could lose their order: send "
+        "them again. First open a named producer again, or ask partition_of again"
     )
     return Refusal(kind=ErrorCode.INVALID, message=text, reason=GROWN, actual=count)
 

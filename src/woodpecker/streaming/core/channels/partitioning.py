@@ -14,6 +14,12 @@ def partition_of(key: bytes, count: int) -> int:
     return (murmur2(key) & 0x7FFFFFFF) % count
 
 
+def common_partition(keys: Iterable[bytes | None], count: int, otherwise: int) -> int | None:
+    """Return the partition of all these keys, None if they have several, or else ``otherwise``."""
+    homes = {partition_of(key, count) for key in keys if key is not None} or {otherwise}
+    return homes.pop() if len(homes) == 1 else None
+
+
 def moved_to(key: bytes, number: int, earlier_counts: Iterable[int], count: int) -> int | None:
     """Return the partition of a key that was once in partition ``number`` and has left, or None."""
     was_there = any(partition_of(key, earlier) == number for earlier in earlier_counts)

@@ -15,6 +15,7 @@ from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
+from woodpecker.testing.internal.stream_model import key_order
 
 NAME = "s"
 MOST_PARTITIONS = 4
@@ -168,8 +169,12 @@ def _mutant(name: str, **rules: object) -> cases.Mutant:
 
 GROWTH = cases.Part(
     name="stream-growth",
-    worlds=(cases.World(name="one subscription, any growths and crashes", make=GrowthModel),),
+    worlds=(
+        cases.World(name="one subscription, any growths and crashes", make=GrowthModel),
+        *key_order.WORLDS,
+    ),
     mutants=(
+        *key_order.MUTANTS,
         _mutant("partitions are published before they inherit", copies_first=False),
         _mutant("there is no second pass", needs_cover=lambda _: False),
         _mutant("the copies of an interrupted growth stay", outdated=lambda *_: []),
