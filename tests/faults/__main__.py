@@ -21,6 +21,7 @@ MODULES = [
     "tests.faults.splits",
     "tests.faults.joins",
     "tests.faults.bank",
+    "tests.faults.growth",
     "tests.faults.power.scenarios",
     "tests.faults.power.failing_disks",
     "tests.faults.power.controls",
