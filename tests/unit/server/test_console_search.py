@@ -59,6 +59,13 @@ def numbers_in(pages):
     return sorted(int(one.payload.split()[1]) for page in pages for one in page.messages)
 
 
+async def test_messages_have_the_ids_that_consumers_see(tmp_path):
+    async with reading(tmp_path) as (channel, read):
+        shown = {one.id for page in await pages_of(read) for one in page.messages}
+        assert shown == {one.id async for one in channel.consume(end="tail")}
+        assert len(shown) == 120
+
+
 async def test_a_key_is_found_in_whichever_partition_has_it(tmp_path):
     async with reading(tmp_path) as (_, read):
         found = [await pages_of(read, key=f"k{number}") for number in range(6)]

@@ -104,6 +104,7 @@ async def test_dead_letters_keep_everything_and_say_where_they_are_from():
                 "channel": "jobs",
                 "partition": str(source.partition),
                 "offset": str(source.offset),
+                "id": source.id,
                 "subscription": "resize",
                 "deliveries": "1",
                 "reason": "broken",

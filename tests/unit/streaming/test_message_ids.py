@@ -49,6 +49,11 @@ async def test_every_reader_gives_every_kind_of_message_the_same_id():
             assert ids(applied) == await consumed(channel) == expected
 
         await check(orders, "fresh")
+        async with orders.subscribe("failing", shared=True, dead_letters="failed") as jobs:
+            await jobs.reject(await take(jobs, count))
+        letters = await take((await service.native.open_channel("failed")).consume(), count)
+        carried = {one.properties["woodpecker.dead.id"].decode() for one in letters}
+        assert carried == set(expected.values())
         await asyncio.sleep(ARCHIVED_S)
         await here.back_up()
         await bring_back(here, service, "orders=copy")

@@ -274,7 +274,8 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     """A message, as ``woodpecker consume --format jsonl`` prints it, with its size and Kafka offset.
 
     Bytes that are not valid UTF-8 are in the field that ends in ``_base64``. A truncated payload is
-    shorter than ``size_bytes``. A missing ``partition`` means 0.
+    shorter than ``size_bytes``. A missing ``partition`` means 0. No other message has the same
+    ``id``, not even after a restore.
 
     If the server has a schema registry, a framed payload also has its ``schema_id``, and either a
     ``decode_error`` or its JSON text in ``decoded_payload``, whose full size is ``decoded_bytes``.
@@ -285,6 +286,7 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     size_bytes: int
     partition: int = 0
     offset: int | None = None
+    id: str | None = None
     type: str = ""
     key: str | None = None
     key_base64: str | None = None

@@ -22,7 +22,7 @@ from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.streaming.client.channel import Channel, consume_last, consume_parts
-from woodpecker.streaming.client.messages import Message, TickSignal
+from woodpecker.streaming.client.messages import Message, TickSignal, id_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
@@ -404,6 +404,7 @@ def shown(
         size_bytes=len(message.payload),
         partition=partition,
         offset=message.offset,
+        id=id_of(message),
         type=message.type or "",
         decoded_key=decoding.key(message),
         **found,

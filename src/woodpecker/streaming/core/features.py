@@ -83,6 +83,8 @@ BARRIERS = 10
 JOURNAL_PROOFS = 10
 # An older leader would take keys that were divided by an outdated number [C961].
 GROWTH_CUTS = 11
+# An older leader would count the id of a dead letter towards the limits for properties.
+IDS_IN_LETTERS = 11
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -10,12 +10,14 @@ that is named after the queue's, and is created for the first of them.
 from __future__ import annotations
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import Properties
 
 PREFIX = b"woodpecker.dead."
 CHANNEL = PREFIX + b"channel"
 PARTITION = PREFIX + b"partition"
 OFFSET = PREFIX + b"offset"
+ID = PREFIX + b"id"
 SUBSCRIPTION = PREFIX + b"subscription"
 DELIVERIES = PREFIX + b"deliveries"
 REASON = PREFIX + b"reason"
@@ -23,7 +25,9 @@ REASON = PREFIX + b"reason"
 ENCODING = PREFIX + b"encoding"
 # The only one of these properties on a message that was sent back. It names the subscription.
 REDRIVEN = PREFIX + b"redriven"
-_OWN = frozenset((CHANNEL, PARTITION, OFFSET, SUBSCRIPTION, DELIVERIES, REASON, ENCODING, REDRIVEN))
+_OWN = frozenset(
+    (CHANNEL, PARTITION, OFFSET, ID, SUBSCRIPTION, DELIVERIES, REASON, ENCODING, REDRIVEN)
+)
 
 DEFAULT_SUFFIX = ".dead-letters"
 # No channel can have this name, so the letters of a queue with it wait until it gets another.
@@ -36,11 +40,17 @@ EXTRA_PROPERTIES = len(_OWN)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """The queue that rejected a message. ``channel`` names the whole channel, not the partition."""
+    """The queue that rejected a message.
+
+    Attributes:
+        channel: the name of the whole channel, not of the partition.
+        created_tick: that of the partition, or 0 while letters carry no id.
+    """
 
     channel: str
     partition: int
     subscription: str
+    created_tick: int = 0
 
 
 def original(properties: Properties) -> Properties:
@@ -48,12 +58,16 @@ def original(properties: Properties) -> Properties:
     return tuple([pair for pair in properties if pair[0] not in _OWN])
 
 
-def origin(source: Source, offset: int, deliveries: int, reason: str) -> Properties:
-    """Return the properties that a dead letter gets."""
+def origin(
+    source: Source, offset: int, place: tuple[int, int, int], deliveries: int, reason: str
+) -> Properties:
+    """Return the properties that a dead letter gets. ``place`` is the message's tick, seq and index."""
+    identity = message_id(source.created_tick, source.partition, *place).encode()
     return (
         (CHANNEL, source.channel.encode()),
         (PARTITION, b"%d" % source.partition),
         (OFFSET, b"%d" % offset),
+        *([(ID, identity)] if source.created_tick else []),
         (SUBSCRIPTION, source.subscription.encode()),
         (DELIVERIES, b"%d" % deliveries),
         (REASON, reason.encode(errors="replace")),

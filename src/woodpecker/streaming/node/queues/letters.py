@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 import msgspec
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.features import IDS_IN_LETTERS
 from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original
 from woodpecker.streaming.core.queues.records import Rejection
 from woodpecker.streaming.core.queues.spans import Range, merged, missing
@@ -76,8 +78,10 @@ async def source_of(leader: PchannelLeader, vcid: int, name: str) -> Source:
     channel = leader.sequencer.fold.vchannels.get(vcid)
     if channel is None:
         raise Refused(gone(vcid))
+    created_tick = channel.tick if await leader.has_level(IDS_IN_LETTERS) else 0
+    source = partial(Source, subscription=name, created_tick=created_tick)
     if not possible_topic(channel.name):
-        return Source(channel=channel.name, partition=0, subscription=name)
+        return source(channel=channel.name, partition=0)
     authorizer = leader.context.authorizer
     if vcid not in authorizer.topics:
         await find_topic(authorizer, leader.context.catalog, vcid, channel.name)
@@ -86,18 +90,20 @@ async def source_of(leader: PchannelLeader, vcid: int, name: str) -> Source:
         raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
     topic = authorizer.topics[vcid]
     partition = int(channel.name.rpartition(":")[2]) if topic else 0
-    return Source(channel=topic or channel.name, partition=partition, subscription=name)
+    return source(channel=topic or channel.name, partition=partition)
 
 
 def _letters_of(
     handout: Handout, source: Source, why: Rejection, settings: StreamSettings
 ) -> Iterator[Letter]:
-    messages = handout.outgoing().messages
+    part = handout.outgoing()
+    messages = part.messages
     for at, payload in enumerate(messages.payloads):
         key = messages.keys[at] if messages.keys else b""
         type_ = messages.types[at] if messages.types else ""
         pairs = messages.properties[at] if messages.properties else ()
-        added = origin(source, handout.first + at, why.deliveries, why.reason)
+        place = part.ticks[at], part.seqs[at], part.indexes[at] if part.indexes else 0
+        added = origin(source, handout.first + at, place, why.deliveries, why.reason)
         kept = (*original(pairs), *added)
         alone = Messages(payloads=[b""], keys=[key], types=[type_], properties=[kept])
         if problem_of(alone, settings) is None:
