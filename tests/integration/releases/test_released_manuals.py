@@ -44,6 +44,14 @@ EXAMPLES = [
 ]
 # The changelog's upgrade steps, as replacements in that tree: the file, the old text and the new.
 UPGRADE_STEPS = [
+    ("docs/guides/database.md", "load=load,", 'name="state", load=load,'),
+    ("docs/guides/database.md", "$name-state --yes", "$name-state --force --yes"),
+    ("docs/guides/logs.md", "load=load)", 'name="state", load=load)'),
+    ("docs/reference/channel-replicas.md", "load=load,", 'name="state", load=load,'),
+    ("examples/key_value_store.py", "load=self._load,", 'name="state", load=self._load,'),
+    ("examples/vector_store.py", "load=self._load,", 'name="state", load=self._load,'),
+    ("tests/docs/test_vector_store.py", ", load=", ', name="state", load='),
+    ("tests/docs/test_vector_store.py", "lambda file: file.read(),", "lambda _: None,"),
     ("docs/reference/sinks.md", "coalesce(total, ", "coalesce(total_long, "),
     (
         "tests/integration/iceberg/test_sink_widening.py",
