@@ -12,6 +12,7 @@ from pathlib import Path
 from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import home_of
+from woodpecker.host.local_paths import read_small
 from woodpecker.lazy_dataclasses import dataclass
 
 _log = logging.getLogger("woodpecker.storage")
@@ -117,7 +118,7 @@ def _values(name: str, config: _Sections, credentials: _Sections) -> dict[str, s
 
 def _sections(path: Path) -> _Sections:
     try:
-        data = path.read_bytes()
+        data = read_small(path, str(path), 16)
     except OSError:
         return {}
     parser = configparser.ConfigParser(interpolation=None, default_section="\0none")
