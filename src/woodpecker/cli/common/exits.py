@@ -116,7 +116,7 @@ def in_shell_words(error: BaseException) -> str:
 
 def _say(line: str) -> None:
     if Debug.on:
-        traceback.print_exc()
+        sys.stderr.write(_SECRETS.sub("...", traceback.format_exc()))
     print(f"woodpecker: {visible(_SECRETS.sub('...', line))}", file=sys.stderr)
 
 
