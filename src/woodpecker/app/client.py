@@ -259,6 +259,7 @@ class _Parts:
         self._store_id = store_id
         # False if the client cannot reach the store itself and reads it through the nodes.
         self._has_rights = True
+        self._has_raced = False
         self._objects: dict[str, ObjectStore] = {}
         self._claims: Claims | None = None  # Set when the client opens.
         self._segments: dict[tuple[Kind, str], SegmentStore] = {}
@@ -423,6 +424,14 @@ class _Parts:
             return
         if fault := await race_bucket(settings, self._runtime, swaps=swaps):
             raise InvalidRequest(fault)
+        self._has_raced |= settings is self._settings
+
+    async def race_again(self) -> str | None:
+        """Return what is wrong if an existing store's bucket lets two writers win [C1043]."""
+        if self._has_raced or not self._has_rights or self._settings.scheme in {"file", "memory"}:
+            return None
+        swaps = isinstance(self._metadata, ObjectMetadata)
+        return await race_bucket(self._settings, self._runtime, swaps=swaps)
 
     async def close(self) -> None:
         for segments in self._segments.values():
@@ -621,6 +630,12 @@ async def check_for_server(url: str, metadata_url: str | None) -> None:
     """Check what only a server demands of the store it has opened. Raises: InvalidRequest, Unavailable."""
     if not url.startswith(access_module.SCHEME):
         await _in_directories(refuse_open_store, parse_store_url(as_url(url)), metadata_url)
+
+
+async def race_again(client: Client) -> str | None:
+    """Race writes on the bucket of an open client, and return the fault. Raises: as ``race_writes``."""
+    places = client.environment.places
+    return await places.race_again() if isinstance(places, _Parts) else None
 
 
 def _local_directory(url: str, option: str, content: str) -> Path:

@@ -12,7 +12,7 @@ import hmac
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -21,7 +21,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from woodpecker import __version__
-from woodpecker.app.client import check_for_server, connect
+from woodpecker.app.client import check_for_server, connect, race_again
 from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
@@ -48,6 +48,8 @@ from woodpecker.server.tally import Tally
 from woodpecker.storage import cloud  # noqa: F401
 
 CLOSE_TIMEOUT_S = 20.0
+# SeaweedFS makes the loser of a race wait for seconds, which must not delay every start.
+RACE_WAIT_S = 0.5
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 Facts = TypeVar("Facts")
@@ -231,12 +233,29 @@ class Process(Generic[Facts]):
             self._store = await self.patiently(lambda: self._connect().open())
             self.parts.push_async_callback(self._store.close)
             await self.patiently(lambda: check_for_server(self.base.store, self.base.metadata))
+            await self._race(self._store)
             if self.base.http is not None:
                 watching = self._backups.watch(self._store.environment.catalog.store)
                 self.parts.push_async_callback(
                     cancel_and_wait, self.runtime.spawn(watching, "age of the last backup")
                 )
         return self._store
+
+    async def _race(self, store: Client) -> None:
+        """Refuse a bucket that lets two writers win [C1043]. A slow race ends the process later."""
+
+        async def race() -> None:
+            # Trouble with the bucket proves nothing, and the roles report it.
+            with suppress(WoodpeckerError):
+                if fault := await race_again(store):
+                    self.fail(InvalidRequest(fault))
+
+        racing = self.runtime.spawn(race(), "race of conditional writes")
+        self.parts.push_async_callback(cancel_and_wait, racing)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(racing), RACE_WAIT_S)
+        if self.error is not None:
+            raise self.error
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
         """Retry a startup step while the store is unreachable.

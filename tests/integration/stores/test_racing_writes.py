@@ -12,6 +12,7 @@ from tests.processes import COMMAND, clean_env
 
 import woodpecker as wp
 from woodpecker.app.client import open_objects
+from woodpecker.host.ports import free_port
 from woodpecker.testing.conformance.object_store import listing, stream
 from woodpecker.testing.servers.fault_proxy import FaultProxy, answer_error
 
@@ -90,3 +91,16 @@ async def test_an_existing_store_fails_the_doctor_and_stays_readable(gateway, se
     async with wp.connect(gateway.url, background=False) as client:
         log = await client.open_log("orders")
         assert [entry.payload async for entry in log.read()] == [b"paid"]
+
+
+async def test_no_server_runs_on_an_existing_store(gateway, seaweed):
+    async with wp.connect(gateway.url, background=False):
+        pass
+    gateway.careless = CREATE
+    flags = "--port", str(free_port()), "--kafka", "off", "--http", f"127.0.0.1:{free_port()}"
+    argv, env = [*COMMAND, "--store", gateway.url, "up", *flags], clean_env(**seaweed.credentials)
+    told = await asyncio.to_thread(
+        subprocess.run, argv, env=env, capture_output=True, text=True, timeout=90
+    )
+    assert told.returncode == 3
+    assert "simultaneous writes" in told.stderr
