@@ -58,7 +58,9 @@ async def test_a_change_during_the_backup_is_restored_in_every_log(tmp_path, cre
             after = in_logs(service)["t"]
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
             await asyncio.sleep(10)
-            assert in_logs(service) == {"t": after, "t:1": after}
+            # The logs have the cuts of a growth, which the restored service therefore finishes.
+            names = ["t", "t:1", "t:2"][: changed.get("partitions", 2)]
+            assert in_logs(service) == dict.fromkeys(names, after)
             channel = await service.native.open_channel("t")
             is_compacted = channel.compaction is not None
             assert (channel.retention_age_s, is_compacted, channel.retention_bytes) == after
@@ -152,10 +154,10 @@ async def test_a_channel_that_grew_while_its_records_were_listed_keeps_its_messa
             del index["records"][VCHANNELS.key("t:2").path]
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
             await asyncio.sleep(10)
-            assert sorted(in_logs(service)) == ["t", "t:1"]
+            assert sorted(in_logs(service)) == ["t", "t:1", "t:2", "t:3"]
             await back_up(copy, tmp_path / "again")
         async with restored(store, tmp_path / "again") as copy, service_on(copy) as service:
-            await service.native.alter_channel("t", partitions=4)
+            await service.native.alter_channel("t", partitions=5)
             assert sorted(await read(await service.native.open_channel("t"))) == list(range(6))
 
 

@@ -15,6 +15,8 @@ from tests.unit.kafka.service_kit import service_on
 from tests.unit.kafka.share_kit import Sharer
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer, name_at
 from tests.unit.streaming import test_shared_space as splits
+from tests.unit.streaming.replicas.test_key_order import KEYS, by_key, put
+from tests.unit.streaming.test_growth_order import texts_of
 
 import woodpecker as wp
 from woodpecker.app.backup.channels import ChannelRestore
@@ -22,6 +24,7 @@ from woodpecker.app.backup.records import encoded
 from woodpecker.app.backup.sources import DirectorySource, open_backup
 from woodpecker.client import export
 from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS, VCHANNELS
+from woodpecker.streaming.core.backup import extracting
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import FORMER_TOPIC_ID
 from woodpecker.streaming.core.records import Features, Life, TopicDefaults
@@ -83,6 +86,35 @@ async def test_each_partition_keeps_its_own_positions_and_offsets_through_two_re
             Committed(2, -1, "at 2"),
             Committed(4, -1, "at 9"),
         ]
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+@on_virtual_time
+async def test_a_restored_channel_keeps_the_order_of_the_keys_that_a_growth_has_moved(is_torn):
+    async with serving() as (here, service):
+        await service.native.create_channel("orders", partitions=2)
+        for value, count in enumerate((2, 2, 2, 3)):
+            orders = await service.native.alter_channel("orders", partitions=count)
+            for key in KEYS:
+                await put(orders, key, f"{key.decode()}={value}")
+        await here.back_up()
+        with pytest.MonkeyPatch.context() as patch:
+            if is_torn:
+                patch.setattr(extracting, "add_partition", _without_the_last_cut)
+            await bring_back(here, service, "orders=copy")
+        copy = await service.native.open_channel("copy")
+        found = by_key(await texts_of(copy.consume()))
+        assert {key: sorted(one) for key, one in found.items()} == {
+            key.decode(): [0, 1, 2, 3] for key in KEYS
+        }
+        assert is_torn or all(one == sorted(one) for one in found.values())
+
+
+def _without_the_last_cut(fold, topic, vcid, index, *more, add=extracting.add_partition, **options):
+    """Play a backup that has copied the log of partition 0 before its cut."""
+    add(fold, topic, vcid, index, *more, **options)
+    if not index:
+        del fold.growths[vcid]
 
 
 @on_virtual_time

@@ -20,7 +20,7 @@ from woodpecker.core.staleness import closed_error
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
-from woodpecker.streaming.core.batch_meta import Trim
+from woodpecker.streaming.core.batch_meta import Grow, Trim
 from woodpecker.streaming.core.values import TOMBSTONE, Start, StartForm, is_tombstone
 from woodpecker.streaming.node.archive import keyed_entries
 from woodpecker.streaming.node.archive.store import ArchiveStore
@@ -144,6 +144,19 @@ async def test_the_last_message_stays_until_another_follows_even_if_it_is_a_tomb
         assert not any(one.tombstones_us for one in topic.archive.slices), "nothing is due"
         await send(topic, (b"c", b"4"))
         assert await topic.settled(10) == [(4, b"c", b"4")]
+
+
+@on_virtual_time
+async def test_a_tombstone_beyond_a_cut_stays_because_another_partition_may_have_its_key():
+    async with a_topic() as topic:
+        await topic.set_policy(delete_retention_ms=1_000)
+        await topic.native((b"a", b"0"), (b"a", None), (b"b", b"2"))
+        assert await topic.settled(10) == [(2, b"b", b"2")]
+        leader = topic.member.leader
+        await leader.written(leader.sequencer.write_entry(Grow(count=2), vcid=VCID))
+        await topic.change_leader()
+        await topic.native((b"b", None), (b"c", b"4"))
+        assert await topic.settled(10) == [(3, b"b", None), (4, b"c", b"4")]
 
 
 @on_virtual_time
