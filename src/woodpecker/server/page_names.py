@@ -9,16 +9,21 @@ from __future__ import annotations
 import hmac
 import re
 from base64 import b64decode
-from typing import Any
+
+import msgspec
 
 from woodpecker.streaming.meters.board import OTHERS
 
 WRONG_LOGIN = "give a user who may operate and their key, or no name and the cluster's secret"
 BASIC = "Basic "
 
-_NAMED_SAMPLE = re.compile(rb'^\w+\{(?:.*,)?(?:topic|log)=".*$', re.MULTILINE)
+_NAMED_SAMPLE = re.compile(rb'^\w+\{(?:.*,)?(?:topic|log|quota)=".*$', re.MULTILINE)
 _LABEL = re.compile(rb'(\w+)="((?:[^"\\]|\\.)*)"')
-_NAMING = (b"topic", b"group", b"subscription", b"table", b"log")
+_NAMING = (b"topic", b"group", b"subscription", b"table", b"log", b"quota")
+_PLAIN = frozenset((
+    "version", "node", "incarnation", "past", "address", "zone", "pchannel", "log_id", "kind",
+    "state", "split_state", "reason", "failure", "waits_for",
+))  # fmt: skip
 
 
 class WrongLogin(Exception):
@@ -51,16 +56,17 @@ def metrics_without_names(page: bytes, key: bytes) -> bytes:
     return _NAMED_SAMPLE.sub(lambda sample: _LABEL.sub(label, sample[0]), page)
 
 
-def status_without_names(status: Any, key: bytes) -> Any:  # noqa: ANN401  any JSON
-    """Return a status with a pseudonym in each field ``log``."""
-    if isinstance(status, list):
-        return [status_without_names(one, key) for one in status]
-    if not isinstance(status, dict):
-        return status
-    return {
-        field: _pseudonym(value, key) if field == "log" else status_without_names(value, key)
-        for field, value in status.items()
-    }
+def status_without_names(status: object, key: bytes) -> object:
+    """Return a status with a pseudonym for each text, apart from those of known, harmless fields."""
+
+    def hidden(value: object, field: str) -> object:
+        if isinstance(value, dict):
+            return {name: hidden(one, name) for name, one in value.items()}
+        if isinstance(value, list | tuple):
+            return [hidden(one, field) for one in value]
+        return _pseudonym(value, key) if isinstance(value, str) and field not in _PLAIN else value
+
+    return hidden(msgspec.to_builtins(status), "")
 
 
 def _pseudonym(name: str, key: bytes) -> str:

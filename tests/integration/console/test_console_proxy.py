@@ -102,6 +102,16 @@ def test_login_sending_and_the_live_tail_work_under_a_prefix(service, tmp_path):
                 break
         expect(page.locator(".messages")).to_contain_text("through the proxy", timeout=WAIT_MS)
 
+        (token,) = page.evaluate("Object.values(localStorage)")
+        page.reload()
+        page.get_by_role("button", name="Log out").click()
+        expect(page.get_by_label("Key")).to_be_visible(timeout=WAIT_MS)
+        url, headers = (
+            f"http://{service.process.http}/api/v1/channels",
+            {"Authorization": f"Bearer {token}"},
+        )
+        assert page.request.get(url, headers=headers).status == 401
+
         for private in ("metrics", "status"):
             assert page.goto(f"{root}/{private}").status == 404
         assert page.goto(f"https://other.example.com:{port}/woodpecker/").status == 403

@@ -8,7 +8,11 @@ import pytest
 
 from woodpecker.cli.cluster.stream_serve import settings_of
 from woodpecker.config import load
-from woodpecker.server.page_names import metrics_without_names
+from woodpecker.logstore.metrics import LOGS
+from woodpecker.observability.names import Counter, Gauge, Histogram
+from woodpecker.server.named_metrics import GAUGES
+from woodpecker.server.page_names import metrics_without_names, status_without_names
+from woodpecker.streaming.frames import PchannelStatus
 
 FAR = {"streaming.listen": "198.18.0.1:7300"}
 TLS = {"tls_ca": __file__, "tls_cert": __file__, "tls_key": __file__}
@@ -52,3 +56,24 @@ info{group="disks",node="a"} 1.0
     assert group != topic == again
     assert hidden == page.replace(b"orders", topic).replace(rb"a\",kind=\"secret", group)
     assert topic not in metrics_without_names(page, b"another key")
+
+
+def test_every_label_is_hidden_or_listed_as_naming_nothing_of_a_user():
+    harmless = {
+        "job", "kind", "mode", "op", "outcome", "pchannel", "persisted", "proof", "reason", "result",
+        "standing", "state",
+    }  # fmt: skip
+    families = [one.labels for one in (*Counter, *Gauge, *Histogram, *LOGS)]
+    for labels in families + [labels for _, labels in GAUGES.values()]:
+        sample = "a{" + ",".join(f'{label}="orders"' for label in labels) + "} 1.0"
+        shown = re.findall(
+            r'(\w+)="orders"', metrics_without_names(sample.encode(), b"key").decode()
+        )
+        assert set(shown) <= harmless, labels
+
+
+def test_a_status_shows_only_the_texts_of_known_fields():
+    log = PchannelStatus(pchannel="p0", term=1, state="serving", slowed_channels=("orders",))
+    status = status_without_names({"node": "a", "pchannels": [log], "new": "orders"}, b"key")
+    assert "orders" not in str(status)
+    assert (status["node"], status["pchannels"][0]["state"]) == ("a", "serving")
