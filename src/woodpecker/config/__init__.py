@@ -90,9 +90,15 @@ def _xdg(environ: Mapping[str, str], variable: str, fallback: str) -> Path | Non
 
 
 class Config:
-    """All settings as chosen. ``file`` is the TOML file that was read, if one was."""
+    """All settings as chosen. ``file`` is the TOML file that was read, if one was.
 
-    def __init__(self, chosen: dict[str, Chosen], file: Path | None) -> None:
+    With ``store_outranks_address``, ``streaming.address`` may be left over from another service.
+    """
+
+    def __init__(
+        self, chosen: dict[str, Chosen], file: Path | None, *, store_outranks_address: bool = False
+    ) -> None:
+        self.store_outranks_address = store_outranks_address
         self._chosen = chosen
         self.file = file
 
@@ -143,9 +149,9 @@ def load(
     if file is not None:
         chosen.update(_from_file(file))
     # The store that the file names, and the one that the environment would select without flags.
-    stores = {2: _store_of(chosen["store"], file, cwd)}
+    stores = {2: _store_of(chosen["store"], file)}
     chosen.update(_from_environment(environ))
-    stores[1] = _store_of(chosen["store"], file, cwd)
+    stores[1] = _store_of(chosen["store"], file)
     chosen.update(
         {
             name: Chosen(value=_checked(name, value, "flag"), source="flag", rank=0)
@@ -157,16 +163,18 @@ def load(
         raise InvalidRequest(
             "no store was given, and this user has no home directory for the default store: give --store, or set HOME"
         )
-    _drop_those_of_other_stores(chosen, stores, _store_of(chosen["store"], file, cwd))
+    in_use = _store_of(chosen["store"], file)
+    _drop_those_of_other_stores(chosen, stores, in_use)
     for name in paths.PATHS:
         one = chosen[name]
         if isinstance(one.value, str) and one.source != "default":
             paths.check_expanded(name, one.value, one.source)
             paths.check_local(name, one.value, one.source)
             if file is not None and one.source == str(file):
-                chosen[name] = replace(one, value=paths.beside(file, name, one.value, cwd))
+                paths.check_unambiguous(file, name, one.value, cwd)
+                chosen[name] = replace(one, value=paths.beside(file, one.value))
     _check_together(chosen)
-    return Config(chosen, file)
+    return Config(chosen, file, store_outranks_address=_outranks_address(chosen, stores, in_use))
 
 
 def _find_file(environ: Mapping[str, str], cwd: Path) -> Path | None:
@@ -344,13 +352,13 @@ def parse_option(name: str, value: object) -> Value:
     return number
 
 
-def _store_of(store: Chosen, file: Path | None, cwd: Path) -> str | None:
+def _store_of(store: Chosen, file: Path | None) -> str | None:
     """Return a store's URL in a form that can be compared, or None if nobody has named one."""
     if store.source == "default":
         return None
     text = str(store.value)
     if file is not None and store.source == str(file):
-        text = paths.beside(file, "store", text, cwd)
+        text = paths.beside(file, text)
     # A URL that is invalid is reported when it is used.
     with suppress(InvalidRequest):
         text = as_url(text)
@@ -375,6 +383,17 @@ def _drop_those_of_other_stores(
                     f"woodpecker: {other.source} is ignored, because --store replaces the store "
                     f"that it was set for; give --{name} if it applies to this store too"
                 )
+
+
+def _outranks_address(
+    chosen: dict[str, Chosen], stores: Mapping[int, str | None], in_use: str | None
+) -> bool:
+    """Return whether the store in use overrides whatever the address was given for."""
+    store, address = chosen["store"], chosen["streaming.address"]
+    if address.value is None or store.rank >= address.rank or stores[address.rank] == in_use:
+        return False
+    # A variable may add the store to a file's address, but a flag always says which one is meant.
+    return store.source == "flag" or stores[address.rank] is not None
 
 
 def _check_together(chosen: dict[str, Chosen]) -> None:

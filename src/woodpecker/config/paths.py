@@ -19,6 +19,7 @@ PATHS = (
     "schema_registry_ca", "schema_registry_cert", "schema_registry_key",
 )  # fmt: skip
 _TAKE_URLS = ("store", "metadata", "buffer")
+_HOLD_DATA = (*_TAKE_URLS, "logstore.dir")
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/")
 _VARIABLE = re.compile(r"(?:^|/)(\$\{?[A-Za-z_]\w*\}?)")
 _COMMENT = re.compile(r"\s#.*")
@@ -54,23 +55,28 @@ def check_local(name: str, text: str, source: str) -> None:
         local_path(text, f"{source}: {name}")
 
 
-def beside(file: Path, name: str, text: str, cwd: Path) -> str:
-    """Resolve a relative path in a settings file against the directory of that file.
+def beside(file: Path, text: str) -> str:
+    """Resolve a relative path in a settings file against the directory of that file."""
+    is_relative = not (_URL.match(text) or text.startswith(("/", "~")) or is_address(text))
+    return str(file.parent / text) if is_relative else text
 
-    Earlier versions resolved it against the working directory, so whatever is in use there wins.
+
+def check_unambiguous(file: Path, name: str, text: str, cwd: Path) -> None:
+    """Refuse a relative path that names other data in the working directory. Raises: InvalidRequest.
+
+    Early versions put the data there, and a guess could select the wrong store.
     """
-    if _URL.match(text) or text.startswith(("/", "~")) or is_address(text):
-        return text
-    earlier, meant = cwd / text, file.parent / text
-    if os.path.realpath(earlier) == os.path.realpath(meant):
-        return text
-    if not _exists(earlier / "objects" if name == "store" else earlier):
-        return str(meant)
-    warn_once(
-        f"woodpecker: {file}: {name} = {text!r} means {meant}, but {earlier} exists and is used as "
-        "before; write the path in full"
-    )
-    return text
+    earlier, meant = cwd / text, beside(file, text)
+    if (
+        name not in _HOLD_DATA
+        or meant == text
+        or os.path.realpath(earlier) == os.path.realpath(meant)
+    ):
+        return
+    if _exists(earlier / "objects" if name == "store" else earlier):
+        raise InvalidRequest(
+            f"{file}: {name} = {text!r} means {meant}, but {earlier} exists too: write the path in full"
+        )
 
 
 def _exists(path: str | Path) -> bool:

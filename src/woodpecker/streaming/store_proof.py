@@ -39,25 +39,32 @@ In = TypeVar("In")
 Reply = TypeVar("Reply")
 
 
-async def refuse_copy(dialer: Dialer, store: MetadataStore, addresses: Sequence[str]) -> None:
+async def refuse_copy(
+    dialer: Dialer,
+    store: MetadataStore,
+    addresses: Sequence[str],
+    timeout_ms: int = COMMAND_TIMEOUT_MS,
+) -> bool:
     """For a command that found ``addresses`` in ``store``: the first process that is there is asked for a proof.
 
     One that can give none is believed: it is old or its disk is full, and the command may be what helps.
+    Returns whether there was a proof.
     Raises: InvalidRequest: it has another store. Unavailable.
     """
     for address in addresses:
         try:
-            proven = await dialer.endpoint(address).call(Prove(), timeout_ms=COMMAND_TIMEOUT_MS)
+            proven = await dialer.endpoint(address).call(Prove(), timeout_ms=timeout_ms)
         except Refused as error:
             if error.refusal.reason == NOBODY:
                 continue
-            return
+            return False
         if await is_same_store(store, Proof(process=proven.process, token=proven.token)):
-            return
+            return True
         raise InvalidRequest(
             f"the service at {address} has another store, of which this one may be a copy; nothing was done: "
             "name that store, or start `woodpecker up` on this one"
         )
+    return False
 
 
 async def of_other_stores(

@@ -1,4 +1,4 @@
-"""With a service's address, ``doctor`` tests that service and not the default store."""
+"""With a service's address, ``doctor`` tests that service, and no command mistakes it for another."""
 
 import asyncio
 import json
@@ -25,5 +25,21 @@ async def test_doctor_tests_the_address(tmp_path, monkeypatch):
         assert await doctor(dead) == (16, None, {dead: None, "streaming.address": False})
         code, named, checks = await doctor(dead, store)
         assert (code, named, checks["store"]) == (16, store, True)
+    finally:
+        service.cleanup()
+
+
+async def test_a_command_for_one_store_leaves_the_service_at_the_address_alone(
+    tmp_path, monkeypatch
+):
+    service, staging = up(tmp_path), Cli(str(tmp_path / "staging"))
+    try:
+        production = Cli((await service.start())["store"])
+        monkeypatch.setenv("WOODPECKER_STREAMING_ADDRESS", service.address)
+        await asyncio.to_thread(production.ok, "channel", "create", "orders")
+        await asyncio.to_thread(staging.ok, "log", "create", "any")
+        said = await asyncio.to_thread(staging.fails, 3, "channel", "delete", "orders", "--yes")
+        assert "WOODPECKER_STREAMING_ADDRESS" in said
+        assert b"orders" in await asyncio.to_thread(production.ok, "channel", "list")
     finally:
         service.cleanup()

@@ -162,13 +162,31 @@ def test_paths_in_a_file_are_relative_to_the_file(home: Path) -> None:
     ]  # fmt: skip
 
 
-def test_a_store_that_an_earlier_version_made_in_the_working_directory_stays(
-    home: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    (home / "wp.toml").write_text("store = 'data'")
+def test_a_relative_path_that_names_two_stores_is_refused(home: Path) -> None:
+    (home / "wp.toml").write_text("store = 'data'\ntls_ca = 'ca.pem'")
     (home / "cwd/data/objects").mkdir(parents=True)
-    assert _load(home, WOODPECKER_CONFIG=str(home / "wp.toml"))["store"] == "data"
-    assert "write the path in full" in caplog.text
+    (home / "cwd/ca.pem").touch()
+    environ = {"WOODPECKER_CONFIG": str(home / "wp.toml")}
+    with pytest.raises(InvalidRequest, match="exists too: write the path in full"):
+        _load(home, **environ)
+    assert _load(home, **environ, WOODPECKER_STORE="/other")["tls_ca"] == str(home / "ca.pem")
+
+
+@pytest.mark.parametrize(
+    ("in_file", "environ", "flag", "is_outranked"),
+    [
+        ("", {"WOODPECKER_STREAMING_ADDRESS": "prod:1"}, "/staging", True),
+        ("streaming.address = 'prod:1'", {}, "/staging", True),
+        ("store = '/prod'\nstreaming.address = 'prod:1'", {"WOODPECKER_STORE": "/staging"}, None, True),
+        ("store = '/prod'\nstreaming.address = 'prod:1'", {}, "/prod", False),
+        ("streaming.address = 'prod:1'", {"WOODPECKER_STORE": "/prod"}, None, False),
+        ("store = '/staging'", {"WOODPECKER_STREAMING_ADDRESS": "prod:1"}, None, False),
+    ],
+)  # fmt: skip
+def test_another_store_puts_an_address_in_doubt(home, in_file, environ, flag, is_outranked):
+    (file := home / "wp.toml").write_text(in_file)
+    config = load({"store": flag}, {"WOODPECKER_CONFIG": str(file), **environ}, home / "cwd")
+    assert config.store_outranks_address == is_outranked
 
 
 def test_an_unknown_variable_is_refused_with_the_nearest_name(home: Path) -> None:

@@ -94,7 +94,6 @@ def test_an_option_with_effect_is_not(warnings, line):
 
 def test_settings_from_the_environment_decide_too(warnings):
     assert warnings("up --console write", WOODPECKER_STREAMING_HTTP="127.0.0.1:0") == []
-    assert warnings("consume x --store s", WOODPECKER_STREAMING_ADDRESS="h:1") == ["--store"]
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -142,9 +143,35 @@ async def way_to_service(session: Session) -> tuple[list[str], Access]:
 
     given = session.config.text("streaming.address")
     if given is not None:
-        return service_addresses(given), session.access
+        addresses = service_addresses(given)
+        if session.config.store_outranks_address:
+            await _check_same_service(session, addresses)
+        return addresses, session.access
     async with session.connect(reads=True) as store:
         return await way_from_store(store, session.access)
+
+
+async def _check_same_service(session: Session, addresses: list[str]) -> None:
+    """A command that names one store must not act on the service of another. Raises: InvalidRequest."""
+    from woodpecker.app.dialing import addresses_of, make_dialer
+    from woodpecker.errors import InvalidRequest, Unavailable
+    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.streaming.store_proof import LONGEST_PROOF_MS, refuse_copy
+
+    dialer = make_dialer(SystemRuntime(), session.access)
+    try:
+        async with session.connect(reads=True) as store:
+            records = store.environment.catalog.store
+            with suppress(InvalidRequest, Unavailable):
+                is_proven = await refuse_copy(dialer, records, addresses, LONGEST_PROOF_MS)
+                if is_proven or set(addresses) & set(await addresses_of(store)):
+                    return
+    finally:
+        await dialer.close()
+    raise InvalidRequest(
+        f"the service at {addresses[0]}, which {session.config.source('streaming.address')} names, "
+        "does not seem to have the store that you gave, so nothing was done: give only one of them"
+    )
 
 
 async def way_from_store(store: Client, access: Access) -> tuple[list[str], Access]:

@@ -61,10 +61,6 @@ class Rule:
 _STORE = ("--store", "--metadata", "--buffer")
 _PRINTING = ("read", "consume", "subscribe")
 _SERVERS = ("up", "node serve", "coordinator serve")
-_OF_THE_SERVICE = (
-    "channel", "produce", "consume", "subscribe", "subscription", "broadcast", "assignment", "txn",
-    "cluster status", "mirror status", "mirror promote", "mirror revert", "iceberg",
-)  # fmt: skip
 
 RULES = (
     Rule(
@@ -73,10 +69,6 @@ RULES = (
     ),
     Rule(("dev cluster",), _STORE, "this cluster keeps its store under --dir"),
     Rule(("logstore serve",), ("--buffer",), "a LogStore node keeps its journal in --dir"),
-    Rule(
-        _OF_THE_SERVICE, _STORE, "streaming.address is set and names the service",
-        lambda line: line.setting("streaming.address"),
-    ),
     Rule(
         _PRINTING, ("--output",), "for JSON, use --format jsonl",
         lambda line: line.asks_for_json and line["--format"] != "jsonl",
