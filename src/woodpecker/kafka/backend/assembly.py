@@ -7,7 +7,7 @@ import math
 from contextlib import AsyncExitStack
 
 from woodpecker.client.space import LogSpace
-from woodpecker.core.manifest import Kind
+from woodpecker.core.ids import Kind
 from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.brokers import FRESH_MS
 from woodpecker.kafka.backend.groups import LedGroups
