@@ -40,7 +40,7 @@ def test_the_program_and_the_commands(tmp_path):
         assert f"woodpecker subscription delete rows {name}\n" in commands
         await rows.delete_subscription(name)
         await send(rows, "lost")
-        await rows.trim("latest")
+        await rows.trim("latest", force=True)
 
     url, (commands,) = tmp_path.as_uri(), pages.blocks(PAGE, "")
     cli = Cli(url)

@@ -152,10 +152,10 @@ async def _require_refusal_by_mirror(trimming):
 async def _trim(trial, handle, before, offsets, hold):
     reference = trial.reference
     if reference.is_mirrored:
-        await _require_refusal_by_mirror(handle.trim(before, hold=hold))
+        await _require_refusal_by_mirror(handle.trim(before, force=not hold))
         return
     await trial.observe()
-    result = await handle.trim(before, hold=hold)
+    result = await handle.trim(before, force=not hold)
     trial.mark_removable()
     readable = reference.readable()
     certain = [one for one in readable if one.must_be_kept]
@@ -204,7 +204,18 @@ class DeleteRecords(Step):
                     failed.error, Error.POLICY_VIOLATION, "a compacted topic's error code"
                 )
             return
-        start = await deleting
+        holders = trial.reference.stored_subscriptions.values()
+        try:
+            start = await deleting
+        except Failed as failed:
+            require_equal(failed.error, Error.POLICY_VIOLATION, "a held topic's error code")
+            is_held = any(
+                one.may_be_overtaken or one.lowest_position(partition) < offset for one in holders
+            )
+            require(is_held, "DeleteRecords is refused although nothing is held", offset)
+            return
+        is_held = any(one.first_needed(partition) < offset for one in holders)
+        require(not is_held, "DeleteRecords passes a subscription", offset)
         trial.reference.cut(partition, offset, "DeleteRecords")
         require(start >= offset, "DeleteRecords returns too low a start", start)
 

@@ -104,6 +104,9 @@ class MemoryTable:
     async def open(self, **_options):
         return await self.refresh()
 
+    async def add_fields(self, found, _origin):
+        assert not len(found)
+
     async def may_be_rolled_back(self):
         first = self._row_to_find
         return first is not None and not any(

@@ -196,7 +196,9 @@ async def check_table(trial, handle):
 async def check_count(trial, handle):
     entries = trial.reference.readable()
     require_count(await handle.count(), entries, "the count")
-    require_count(await handle.trim("latest", dry_run=True), entries, "a trim's dry run")
+    require_count(
+        await handle.trim("latest", dry_run=True, force=True), entries, "a trim's dry run"
+    )
 
 
 @reader

@@ -140,7 +140,7 @@ class Subscription:
     # By partition. It begins at offset 0 in a partition that was added later.
     begins: dict[int, int] = field(default_factory=dict)
     acked: set[Entry] = field(default_factory=set)
-    # Whether it must, or may, raise OutOfRange because a trim or DeleteRecords has passed it.
+    # Whether it must, or may, raise OutOfRange because a forced trim has passed it.
     is_overtaken: bool = False
     may_be_overtaken: bool = False
 
@@ -255,11 +255,8 @@ class Channel:
     def cut(self, partition, offset, cause):
         """Remove the entries below an offset, by "trim" or by "DeleteRecords"."""
         for one in self.stored_subscriptions.values():
-            if not one.is_queue:
-                one.is_overtaken |= one.first_needed(partition) < offset
-                one.may_be_overtaken |= any(e.offset < offset for e in one.unread(partition))
-                # A trim first moves the subscriptions that would skip all that it removes.
-                one.may_be_overtaken |= cause != "trim" and one.lowest_position(partition) < offset
+            one.is_overtaken |= one.first_needed(partition) < offset
+            one.may_be_overtaken |= any(e.offset < offset for e in one.unread(partition))
         for entry in partition.entries[:offset]:
             if entry.removed_by in (None, "retention"):
                 entry.removed_by = cause

@@ -52,7 +52,8 @@ async def _reset_if_overtaken(trial, handle, name):
     subscription = trial.reference.subscriptions[name]
     try:
         with suppress(TimeoutError):
-            async with asyncio.timeout(2), handle.subscribe(name) as source:
+            opening = handle.subscribe(name, shared=subscription.is_queue)
+            async with asyncio.timeout(2), opening as source:
                 async for _ in source:
                     pass
     except wp.OutOfRange:
@@ -116,6 +117,8 @@ class ShareFetch(Step):
         queue = trial.reference.subscriptions.get(self.name)
         if queue and queue.is_queue:
             await trial.stop_consumer(self.name)
+            if queue.may_be_overtaken:
+                await _reset_if_overtaken(trial, await trial.handle(old=False), self.name)
             source = ShareConsumer(trial.cluster, NAME, self.name)
             await source.join(len(trial.reference.partitions))
             await Consumer(trial, self.name, source).drain()

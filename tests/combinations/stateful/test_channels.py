@@ -141,7 +141,8 @@ def test_a_backup_under_load_is_one_moment(split):
     ("steps", "gaps"),
     [
         ("Send(); TrimAll(); Send(); Sink(sinks=2)", 1),
-        ("AddPartition(); Send(partition=-1); DeleteRecords(partition=-1); Sink()", 1),
+        ("AddPartition(); Send(partition=-1); TrimAll(); Sink()", 1),
+        ("AddPartition(); Send(partition=-1); DeleteRecords(partition=-1); Sink()", 0),
         ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(cancel_after_ms=45)", 1),
         ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(roll_back=1)", 0),
         ("Send(); Sink(expire=True, sinks=2); Sink(expire=True)", 0),

@@ -132,15 +132,15 @@ def test_a_channel_is_trimmed_and_its_neighbours_keep_theirs(cli, channel) -> No
     places = [json.loads(line) for line in cli.ok("consume", channel, "--format", "jsonl").split()]
 
     before = ("--before", str(places[7]["seq"]))
-    preview = cli.ok("channel", "trim", channel, *before, "--dry-run").decode()
+    preview = cli.ok("channel", "trim", channel, *before, "--force", "--dry-run").decode()
     assert "would remove 7 messages, 7 B\n" in preview
     assert f"woodpecker subscription reset {channel} late earliest" in preview
-    held = cli.json("channel", "trim", channel, *before, "--hold", "--dry-run")
+    held = cli.json("channel", "trim", channel, *before, "--dry-run")
     assert (held["held_by"], held["messages"], held["behind"]) == ("late", 3, [])
     assert cli.ok("consume", channel).count(b"\n") == 10
 
     assert "add --yes" in cli.fails(3, "channel", "trim", channel, *before)
-    found = cli.json("channel", "trim", channel, *before, "--yes")
+    found = cli.json("channel", "trim", channel, *before, "--force", "--yes")
     assert (found["messages"], found["bytes"], found["behind"]) == (7, 7, ["late"])
     assert cli.ok("consume", channel) == b"7\n8\n9\n"
     assert cli.ok("consume", f"{channel}-next") == b"kept\n"
@@ -214,10 +214,10 @@ def test_a_subscription_that_a_trim_has_passed_in_one_partition(cli, trimmed) ->
         cli.ok("produce", f"{name}:{number}", "-m", "read")
     cli.ok("subscribe", name, "slow", "--max", "2")
     cli.ok("produce", f"{name}:{trimmed}", "-m", "removed")
-    preview = cli.ok("channel", "trim", name, "--before", "latest", "--dry-run").decode()
+    preview = cli.ok("channel", "trim", name, "--before", "latest", "--force", "--dry-run").decode()
     assert preview.splitlines()[0].endswith("in partition 0 of 2")
     assert "a second time" in preview
-    cli.ok("channel", "trim", f"{name}:{trimmed}", "--before", "latest", "--yes")
+    cli.ok("channel", "trim", f"{name}:{trimmed}", "--before", "latest", "--force", "--yes")
     cli.ok("produce", f"{name}:{trimmed}", "-m", "kept")
 
     found = cli.json("subscription", "describe", name, "slow")
@@ -234,7 +234,7 @@ def test_a_subscription_that_a_trim_has_passed_in_one_partition(cli, trimmed) ->
     assert cli.json("subscription", "describe", name, "slow")["lag"]["messages"] == 1
 
 
-def test_a_trim_advises_no_reset_of_a_queue_or_a_redrive(cli, tmp_path) -> None:
+def test_a_forced_trim_advises_a_reset_of_a_queue_but_not_of_a_redrive(cli, tmp_path) -> None:
     cli.ok("channel", "create", "jobs", "--partitions", "2")
     cli.ok("channel", "create", "dead")
     work = ("subscribe", "jobs", "q", "--shared", "--dead-letters", "dead", "--max", "1")
@@ -252,11 +252,15 @@ def test_a_trim_advises_no_reset_of_a_queue_or_a_redrive(cli, tmp_path) -> None:
     add_dead_letter("removed")
 
     for name, cursor in (("jobs", "q"), ("dead", "redrive@q@jobs")):
-        trim = ("channel", "trim", name, "--before", "latest")
+        trim = ("channel", "trim", name, "--before", "latest", "--force")
+        assert cli.json(*trim[:-1], "--yes")["held_by"] == cursor
         assert cli.json(*trim, "--dry-run")["behind"] == [cursor]
         for shown in (cli.ok(*trim, "--dry-run").decode(), cli.ok(*trim, "--yes").decode()):
-            assert "reset" not in shown
-            assert re.search(f" {cursor} had not .* skips them", shown)
+            assert f" {cursor} had not " in shown
+            assert ("reset" in shown, "skips them" in shown) == (name == "jobs", name == "dead")
+
+    stopped = re.search(r"woodpecker (subscription reset .*)`", cli.fails(12, *work))
+    cli.ok(*stopped[1].split())
 
     add_dead_letter("kept")
     assert cli.json("subscription", "redrive", "jobs", "q")["messages"] == 1

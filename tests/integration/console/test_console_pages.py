@@ -302,7 +302,7 @@ def test_a_subscription_says_that_a_trim_has_stopped_one_of_its_partitions(
             channel = await client.create_channel("passed", partitions=2)
             async with channel.subscribe("slow"), channel.partition(1).producer() as producer:
                 await producer.send(b"removed")
-            await channel.trim("latest")
+            await channel.trim("latest", force=True)
 
     done(work)
     with watched(browser) as page:

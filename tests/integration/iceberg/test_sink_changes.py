@@ -190,7 +190,7 @@ async def test_a_restore_that_loses_only_messages_of_another_channel_is_no_gap(s
     await shop.send_numbers(1)
     if is_trimmed:
         await shop.copy()
-        await shop.channel.trim("latest")
+        await shop.channel.trim("latest", force=True)
     await shop.service.back_up()
     async with other.producer() as producer:
         await producer.send(b"lost")
@@ -212,7 +212,7 @@ async def bring_back(shop):
 async def test_a_table_continues_with_a_channel_that_was_brought_back_whole(shop):
     await shop.send_numbers(2, 1)
     await shop.copy()
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     await shop.send_numbers(2)
     await shop.service.back_up()
     await shop.copy()
@@ -514,7 +514,10 @@ def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shel
     assert "--check" in cli.fails(3, "iceberg", "status", "--max-age", "1m")
     assert "nothing" in cli.fails(4, "iceberg", "status", "nothing")
 
-    assert "--allow-gaps" in cli("channel", "trim", "orders", "--before", "latest", "--yes").stdout
+    assert (
+        "--allow-gaps"
+        in cli("channel", "trim", "orders", "--before", "latest", "--force", "--yes").stdout
+    )
     assert cli.json("iceberg", "status")[0]["lag"] is None
     assert "removed" in cli.fails(6, "iceberg", "status", "--check")
     name_the_catalog(monkeypatch, shell.directory, "lake.db")

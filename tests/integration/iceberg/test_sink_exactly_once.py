@@ -120,7 +120,7 @@ async def test_the_subscription_keeps_what_is_not_committed(shop):
     shop.catalog.around_commit = refusing
     with pytest.raises(wp.InvalidRequest, match="permission denied"):
         await shop.copy()
-    await shop.channel.trim("latest", hold=True)
+    await shop.channel.trim("latest")
     await shop.copy()
     shop.assert_complete()
 
@@ -160,7 +160,7 @@ async def test_a_rollback_to_before_an_added_partition_reports_what_that_has_los
     await shop.client.alter_channel("orders", partitions=3)
     await shop.send_numbers(2, 2)
     await shop.copy()
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     shop.table.manage_snapshots().rollback_to_snapshot(earlier).commit()
     with pytest.raises(wp.OutOfRange, match="partition 2"):
         await shop.copy()
@@ -251,7 +251,7 @@ async def test_a_trim_stops_the_sink_until_gaps_are_allowed(shop):
     await shop.send_numbers(2)
     await shop.copy()
     await shop.send_numbers(2)
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     with pytest.raises(wp.OutOfRange, match=r"shop\.orders.*partition 0.*trimmed.*allow_gaps"):
         await shop.copy()
     assert (await shop.copy(allow_gaps=True)).rows == 0
@@ -269,7 +269,7 @@ async def test_gaps_in_many_partitions_share_a_commit(tmp_path):
         await send_to_each()
         await shop.copy()
         await send_to_each()
-        await shop.channel.trim("latest")
+        await shop.channel.trim("latest", force=True)
         await send_to_each()
         commits = []
         options = {"allow_gaps": True, "on_commit": commits.append, "commit_after_s": 3600}
@@ -282,7 +282,7 @@ async def test_gaps_in_many_partitions_share_a_commit(tmp_path):
 async def test_a_trim_of_copied_messages_is_no_gap(shop):
     await shop.send_numbers(2)
     await shop.copy()
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     await shop.send_numbers(2)
     await shop.copy()
     shop.assert_complete()
@@ -293,7 +293,7 @@ async def test_a_trim_in_a_partition_that_was_never_read_is_a_gap(shop):
     await shop.copy()
     await shop.client.alter_channel("orders", partitions=2)
     await shop.send_numbers(2, 1)
-    await shop.channel.partition(1).trim("latest")
+    await shop.channel.partition(1).trim("latest", force=True)
     await shop.send_numbers(1)
     with pytest.raises(wp.OutOfRange, match="partition 1"):
         await shop.copy()
@@ -304,7 +304,7 @@ async def test_a_trim_in_a_partition_that_was_never_read_is_a_gap(shop):
 
 async def test_a_new_table_begins_with_what_the_channel_still_has(shop):
     await shop.send_numbers(2)
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     await shop.send_numbers(2)
     await shop.copy()
     assert shop.numbers() == [2, 3]
@@ -398,7 +398,7 @@ async def test_only_committed_transactions_become_rows(shop, monkeypatch):
     # A day later, the positions pass the aborted message, so its expiry is no gap.
     monkeypatch.setattr(sink, "IDLE_COMMIT_US", 0)
     await shop.copy()
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     await shop.copy()
     assert shop.numbers() == [0, 1, 2]
 

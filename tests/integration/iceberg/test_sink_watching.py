@@ -57,7 +57,7 @@ async def test_the_status_has_the_error_that_stopped_a_sink(shop):
         await shop.copy(payload="text")
     await check(shop)
     await shop.send_numbers(1)
-    await shop.channel.trim("latest")
+    await shop.channel.trim("latest", force=True)
     with pytest.raises(wp.OutOfRange):
         await shop.copy()
     assert "gap of the kind trim" in (await status(shop))[0]["reason"]

@@ -349,7 +349,7 @@ async def test_a_repeat_looks_at_every_partition_of_what_it_finds(caplog):
         copies = {name: await client.open_channel(name) for name in names}
         await client.alter_channel("grown", partitions=3)
         await send(copies["written"].partition(1), [3])
-        await copies["trimmed"].partition(1).trim("latest")
+        await copies["trimmed"].partition(1).trim("latest", force=True)
         await client.alter_channel("altered", attributes={"team": "shop"})
         async with copies["worked"].subscribe("jobs", shared=True) as jobs:
             await jobs.ack((await take(jobs, 2))[1])

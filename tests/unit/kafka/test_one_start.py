@@ -239,8 +239,10 @@ async def test_a_reset_to_earliest_passes_no_unfinished_job():
 @on_virtual_time
 async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
     async with expired_jobs() as (topic, _):
+        await topic.channel.reset_subscription("work", "latest")
         assert await topic.partition.delete_records(10) == 10
         await topic.service.native.alter_channel("t", retention_age_s=0)
+        await topic.channel.reset_subscription("work", "earliest")
         assert await topic.drained("work", shared=True) == []
         await topic.keeps([])
 

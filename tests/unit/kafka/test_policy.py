@@ -359,8 +359,8 @@ async def test_expired_messages_that_a_subscription_holds_are_counted():
         request = GetReadPoint(pchannel=channel.pchannel, vcid=channel.vcid)
         point = await ask_owner(service.native.environment, channel.pchannel, request, "size")
         assert point.stored_bytes >= 20
-        assert (await channel.trim("latest", dry_run=True, hold=True)).messages == 0
+        assert (await channel.trim("latest", dry_run=True)).messages == 0
         for dry_run in (True, False):
-            report = await channel.trim("latest", dry_run=dry_run)
+            report = await channel.trim("latest", dry_run=dry_run, force=True)
             assert (report.messages, report.bytes, report.behind) == (4, 16, ("slow",))
         assert (await channel.trim("latest")).messages == 0

@@ -92,7 +92,7 @@ async def test_an_absent_subscriber_holds_back_retention_and_trims(shared):
     async with an_old_handle(1, retention_age_s=5) as (admin, old):
         await create(old, shared=shared)
         await grow_and_send(admin)
-        trimmed = await old.trim("latest", hold=True)
+        trimmed = await old.trim("latest")
         assert (trimmed.messages, trimmed.held_by) == (0, "s")
         await asyncio.sleep(70)
         if shared:

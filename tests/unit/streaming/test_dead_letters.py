@@ -285,7 +285,7 @@ async def test_a_redrive_passes_over_letters_that_were_trimmed():
             await reject(jobs, 1)
             await when(jobs, lambda state, number=number: state.dead == number)
         _, kept = await read(service.native, "failed")
-        await (await service.native.open_channel("failed")).trim(kept.position)
+        await (await service.native.open_channel("failed")).trim(kept.position, force=True)
         assert (await jobs.redrive("resize")).messages == 1
         assert (await read(service.native, "jobs"))[-1].payload == b"kept"
 

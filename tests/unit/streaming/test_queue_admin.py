@@ -12,9 +12,12 @@ from tests.unit.streaming.test_colon_names import service as service_with_ann
 from tests.unit.streaming.test_dead_letters import reject, send, two_members, when
 
 import woodpecker as wp
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.requests import CreateQueue
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -118,15 +121,70 @@ async def test_reset_alter_and_delete_reach_every_partition():
 
 
 @on_virtual_time
-async def test_a_trim_can_stop_at_a_queue_and_otherwise_names_it():
+async def test_a_trim_stops_at_a_queue_and_a_forced_one_stops_the_queue():
     async with a_service() as service:
         jobs = await service.native.create_channel("jobs")
         await send(jobs, b"a", b"b", b"c")
         await reject(jobs, 1, dead_letters="")
-        held = await jobs.trim("latest", hold=True)
+        held = await jobs.trim("latest")
         assert (held.messages, held.held_by) == (1, "resize")
-        assert (await jobs.trim("latest")).behind == ("resize",)
-        assert (await jobs.lag("resize")).messages == 0
+        assert (await jobs.trim("latest", force=True)).behind == ("resize",)
+        await send(jobs, b"d")
+        with pytest.raises(wp.OutOfRange):
+            await jobs.lag("resize")
+        with pytest.raises(wp.OutOfRange, match="subscription reset jobs:0 resize earliest"):
+            await reject(jobs, 1)
+        await (await service.native.open_channel("jobs:0")).reset_subscription("resize", "earliest")
+        assert await first_job(jobs) == b"d"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@on_virtual_time
+async def test_the_leader_refuses_to_remove_held_messages_for_any_client(is_shared):
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        await send(jobs, b"a", b"b")
+        async with jobs.subscribe("slow", shared=is_shared) as source:
+            await source.ack(await anext(source))
+        partition = await service.context.partitions.open("jobs", 0)
+        # This is the request of an older client, which does not look at the subscriptions.
+        with pytest.raises(wp.Conflict, match=r"'slow' still needs.*--force"):
+            await jobs._admin_of(jobs._info).trim((await jobs.read_point()).seq)
+        with pytest.raises(KafkaRefusal) as refused:
+            await partition.delete_records(-1)
+        assert refused.value.reason == Error.POLICY_VIOLATION
+        assert await partition.delete_records(1) == 1
+        await jobs.delete_subscription("slow")
+        assert await partition.delete_records(-1) == 2
+
+
+@on_virtual_time
+async def test_a_subscription_that_appears_during_a_trim_stops_it(monkeypatch):
+    trim = SubscriptionAdmin.trim
+
+    async def subscribe_first(self, before, **options):
+        async with jobs.subscribe("late"):
+            pass
+        await trim(self, before, **options)
+
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        await send(jobs, b"a")
+        monkeypatch.setattr(SubscriptionAdmin, "trim", subscribe_first)
+        assert (await jobs.trim("latest")).held_by == "late"
+        assert (await jobs.count()).messages == 1
+
+
+@pytest.mark.parametrize("force", [False, True])
+@on_virtual_time
+async def test_messages_outside_a_queues_filter_neither_hold_a_trim_nor_stop_the_queue(force):
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        await reject(jobs, 0, where=wp.Where(key=b"k"))
+        await send(jobs, b"other", b"other")
+        assert (await jobs.trim("latest", force=force)).messages == 2
+        await send(jobs, wp.Message(b"own", key="k"))
+        assert await first_job(jobs) == b"own"
 
 
 @on_virtual_time
@@ -136,10 +194,10 @@ async def test_a_trim_held_by_a_subscription_below_the_start_reports_the_start()
         async with jobs.subscribe("slow"):
             pass
         await send(jobs, b"removed")
-        start = (await jobs.trim("latest")).position
+        start = (await jobs.trim("latest", force=True)).position
         await send(jobs, b"kept")
         for dry_run in (True, False):
-            held = await jobs.trim("latest", hold=True, dry_run=dry_run)
+            held = await jobs.trim("latest", dry_run=dry_run)
             assert (held.messages, held.held_by) == (0, "slow")
             assert held.position >= start
             assert (await jobs.count(held.position)).messages == 1

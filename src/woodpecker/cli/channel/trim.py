@@ -36,16 +36,15 @@ def trim(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show what would be removed, and change nothing.")
     ] = False,
-    hold: Annotated[
+    force: Annotated[
         bool,
-        typer.Option(
-            "--hold", help="Keep the messages that a subscription has not acknowledged yet."
-        ),
+        typer.Option("--force", help="Also remove messages that a subscription or a queue needs."),
     ] = False,
     yes: Yes = False,
 ) -> None:
     """Remove the oldest messages of a channel.
 
+    It stops at the slowest subscription, queue or replica, unless you add --force.
     Other channels in the same log keep their messages. `woodpecker docs retention` explains when
     the space is freed.
     """
@@ -56,19 +55,17 @@ def trim(
         session.writable()
     start = start_of(before, "--before")
 
-    def run(*, dry_run: bool) -> tuple[ChannelTrim, int, set[str]]:
-        async def work(client: StreamingClient) -> tuple[ChannelTrim, int, set[str]]:
+    def run(*, dry_run: bool) -> tuple[ChannelTrim, int]:
+        async def work(client: StreamingClient) -> tuple[ChannelTrim, int]:
             channel = await client.open_channel(name)
-            report = await channel.trim(start, dry_run=dry_run, hold=hold)
-            states = await channel.subscriptions() if report.behind else ()
-            return report, channel.partitions, {one.name for one in states if one.queue is not None}
+            return await channel.trim(start, dry_run=dry_run, force=force), channel.partitions
 
         return with_streaming(session, work)
 
     if not (dry_run or yes):
-        found, _, _ = run(dry_run=True)
+        found, _ = run(dry_run=True)
         confirm(f"remove {_size(found)} from channel {name}", yes=yes)
-    report, partitions, queues = run(dry_run=dry_run)
+    report, partitions = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)
         print_json({"seq": facts.pop("position")["seq"], **facts})
@@ -78,26 +75,26 @@ def trim(
     print(f"channel {name} {begins} at seq {report.position.seq}{where}")
     print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
-        print(f"subscription {report.held_by} holds back the rest")
-    _print_advice(name, report.behind, queues, partitions)
+        print(f"subscription {report.held_by} holds back the rest: --force trims past it")
+    _print_advice(name, report.behind, partitions)
 
 
-def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitions: int) -> None:
+def _print_advice(name: str, behind: tuple[str, ...], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
     from woodpecker.iceberg.core.names import table_of
     from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
 
     stopped = []
     for cursor in behind:
-        if cursor in queues:
-            print(
-                f"work queue {cursor} had not finished all of these messages. It skips them and "
-                "continues by itself"
-            )
-        elif cursor.startswith(CURSOR_PREFIX):
+        if cursor.startswith(CURSOR_PREFIX):
             print(
                 f"subscription {cursor} had not sent back all of these dead letters. The next "
                 "`woodpecker subscription redrive` skips them"
+            )
+        elif cursor.startswith("replica."):
+            print(
+                f"the snapshots of {cursor} lack some of these messages. If that replica still "
+                "runs, save a snapshot before it stops, or its state is lost"
             )
         elif table := table_of(cursor):
             print(

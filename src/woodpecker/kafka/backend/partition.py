@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
@@ -40,6 +41,7 @@ from woodpecker.streaming.core.channels.topic_attributes import (
 from woodpecker.streaming.core.offsets import newest_of
 from woodpecker.streaming.core.read.isolation import last_stable
 from woodpecker.streaming.core.write.rates import Mode
+from woodpecker.streaming.node.holders import check_holds
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
@@ -53,6 +55,8 @@ TRIES = 3  # of a request under which the log is trimmed
 _REJECT = Mode.REJECT
 
 T = TypeVar("T")
+
+_log = logging.getLogger("woodpecker.kafka")
 
 
 class LedPartition:
@@ -405,7 +409,16 @@ class LedPartition:
             raise KafkaRefusal(
                 Error.OFFSET_OUT_OF_RANGE, f"offset {before} is beyond the end, {end}"
             )
-        return await delete_below(self._leader, self.vcid, before)
+        check = partial(check_holds, self._leader, self.vcid)
+        try:
+            return await delete_below(self._leader, self.vcid, before, check)
+        except refusals.Refused as error:
+            if error.refusal.kind is not refusals.ErrorCode.CONDITION:
+                raise
+            # The response has no room for a message.
+            channel, text = self._sequenced.name_of(self.vcid), error.refusal.message
+            _log.warning("DeleteRecords for %s is refused: %s", channel, text)
+            raise KafkaRefusal(Error.POLICY_VIOLATION, text) from error
 
     def _check(self) -> None:
         if self._leader.refusal is not None:

@@ -96,30 +96,35 @@ class ChannelAdmin(QueueAdmin):
         before: StartInput,
         *,
         dry_run: bool = False,
-        hold: bool = False,
+        force: bool = False,
         count_for_s: float = 5.0,
     ) -> ChannelTrim:
         """Remove the messages before a position or a time, for all readers.
 
         They disappear at once, and their space is freed later in the background.
 
+        The trim stops at the subscription that is furthest behind, so it keeps what a subscriber,
+        a queue, a replica or a sink still needs. The report's ``held_by`` then names it. Kafka's
+        groups do not stop a trim.
+
         Args:
             before: The first message to keep, given like ``start`` in ``consume``. A transaction or
                 a Kafka batch is never split.
             dry_run: Report what would be removed, and change nothing.
-            hold: Keep the messages that any subscription still needs. The trim then goes no further
-                than the position of the subscription that is furthest behind.
+            force: Pass all subscriptions. Those that were behind raise ``OutOfRange`` until they
+                are reset, and a replica whose newest snapshot is behind loses its state.
             count_for_s: Stop counting the removed messages after this time. Counting reads them, so
                 pass 0 for a quick trim if you do not need their number.
         Raises:
             InvalidRequest: ``before`` is invalid, the channel is a mirror, or you may not both
                 manage and read it.
             OutOfRange: ``before`` is beyond the end of the channel.
+            Conflict: A subscription that you may not see, or a new one, needs the messages.
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.
         """
         begin, admins = await self._from(before)
-        trim_one = partial(trim, start=begin, dry_run=dry_run, hold=hold, count_for_s=count_for_s)
+        trim_one = partial(trim, start=begin, dry_run=dry_run, force=force, count_for_s=count_for_s)
         result = all_of(await together(trim_one, admins))
         return replace(result, position=self._placed(result.position))
 

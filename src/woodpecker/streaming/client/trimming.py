@@ -6,9 +6,11 @@ A subscription that has nothing left below the new beginning is moved there firs
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
-from woodpecker.errors import Corrupt, Fenced, NotFound, OutOfRange
+from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, OutOfRange
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
@@ -16,6 +18,7 @@ from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartFor
 from woodpecker.streaming.requests import CursorState
 
 BEGINNING = Start(form=StartForm.EARLIEST)
+TRIES = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,9 +32,9 @@ class ChannelTrim:
             were still kept for a subscription.
         bytes: The size of their payloads.
         is_exact: False if counting ran out of time or met damage, so more may have been removed.
-        held_by: The subscription that limited a trim with ``hold=True``, if any.
-        behind: The subscriptions that had not acknowledged all the removed messages. Ordinary ones
-            get ``OutOfRange`` until they are reset. Shared ones skip the removed messages.
+        held_by: The subscription at which the trim stopped, if any.
+        behind: The subscriptions that a forced trim has passed. They get ``OutOfRange`` until they
+            are reset.
         dry_run: Whether this was a dry run.
     """
 
@@ -58,9 +61,20 @@ def all_of(parts: Sequence[ChannelTrim]) -> ChannelTrim:
 
 
 async def trim(
-    standing: SubscriptionAdmin, start: Start, *, dry_run: bool, hold: bool, count_for_s: float
+    standing: SubscriptionAdmin, start: Start, *, dry_run: bool, force: bool, count_for_s: float
 ) -> ChannelTrim:
     """Let the channel begin with the first message from ``start`` on. Raises: as ``SubscriptionAdmin``; OutOfRange."""
+    once = partial(_trim, standing, start, dry_run=dry_run, force=force, count_for_s=count_for_s)
+    for _ in range(TRIES - 1):
+        # The leader refuses if a subscription was created or reset meanwhile [C1032].
+        with suppress(Conflict):
+            return await once()
+    return await once()
+
+
+async def _trim(
+    standing: SubscriptionAdmin, start: Start, *, dry_run: bool, force: bool, count_for_s: float
+) -> ChannelTrim:
     cursors = await standing.states()
     found = await _place(standing, start)
     # A trim does not split a transaction or a Kafka batch.
@@ -68,7 +82,7 @@ async def trim(
     behind = [one for one in cursors if one.done < place and await _has_left(standing, one, place)]
     lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, place)
     held_by = None
-    if hold and lagging:
+    if lagging and not force:
         held_by = min(lagging, key=lagging.__getitem__)
         place, behind, lagging = replace(lagging[held_by], index=0), [], {}
     # A trim is the way to give up damaged messages [C576].
@@ -79,7 +93,7 @@ async def trim(
         for one in cursors:
             if one.done < place and one not in behind:
                 await _move(standing, one, place)
-        await standing.trim(place.seq)
+        await standing.trim(place.seq, force=force)
     return ChannelTrim(
         position=kept,
         messages=gone.messages,

@@ -7,6 +7,8 @@ has acknowledged.
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import structs
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -43,6 +45,7 @@ from woodpecker.streaming.core.write.orders import (
 )
 from woodpecker.streaming.core.write.ticks import ALIGN_TICKS
 from woodpecker.streaming.frames import Messages
+from woodpecker.streaming.node.holders import check_holds
 from woodpecker.streaming.node.journal_proofs import prove_read_point
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import size_of
@@ -174,7 +177,8 @@ async def append_control(
         place = judged.place
         await leader.settled()
     elif isinstance(judged.body, Trim):
-        await trim(leader, request.vcid, judged.body.before)
+        check = partial(check_holds, leader, request.vcid, force=request.force)
+        await trim(leader, request.vcid, judged.body.before, check)
         return requests.ControlWritten(position=leader.position)
     else:
         payload = b"" if request.kind == "vc-policy" else request.payload

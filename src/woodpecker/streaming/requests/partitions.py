@@ -188,6 +188,7 @@ class AppendControl(Request["ControlWritten"]):
     broadcasts: Sequence[BroadcastCopy] = ()
     tick: int = 0
     partitions: int = 0
+    force: bool = False  # vc-trim also removes what a subscription or a queue holds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

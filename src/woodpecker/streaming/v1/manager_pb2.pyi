@@ -497,7 +497,7 @@ class PartitionEnds(_message.Message):
     def __init__(self, vcids: _Optional[_Iterable[int]] = ..., topics: _Optional[_Iterable[str]] = ..., starts: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., more: bool = ...) -> None: ...
 
 class AppendControlRequest(_message.Message):
-    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type", "version", "broadcasts", "tick", "partitions")
+    __slots__ = ("pchannel", "term", "kind", "vcid", "name", "trim_before", "retention_age_s", "retention_bytes", "broadcast_id", "broadcast_floor", "payload", "type", "version", "broadcasts", "tick", "partitions", "force")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -514,6 +514,7 @@ class AppendControlRequest(_message.Message):
     BROADCASTS_FIELD_NUMBER: _ClassVar[int]
     TICK_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     kind: str
@@ -530,7 +531,8 @@ class AppendControlRequest(_message.Message):
     broadcasts: _containers.RepeatedCompositeFieldContainer[BroadcastCopy]
     tick: int
     partitions: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ..., broadcasts: _Optional[_Iterable[_Union[BroadcastCopy, _Mapping]]] = ..., tick: _Optional[int] = ..., partitions: _Optional[int] = ...) -> None: ...
+    force: bool
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., kind: _Optional[str] = ..., vcid: _Optional[int] = ..., name: _Optional[str] = ..., trim_before: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., broadcast_id: _Optional[int] = ..., broadcast_floor: _Optional[int] = ..., payload: _Optional[bytes] = ..., type: _Optional[str] = ..., version: _Optional[int] = ..., broadcasts: _Optional[_Iterable[_Union[BroadcastCopy, _Mapping]]] = ..., tick: _Optional[int] = ..., partitions: _Optional[int] = ..., force: bool = ...) -> None: ...
 
 class BroadcastCopy(_message.Message):
     __slots__ = ("id", "payload", "type", "properties", "key", "partitions")

@@ -456,6 +456,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             vcid=5,
             name="orders",
             trim_before=8,
+            force=True,
             retention_age_s=0,
             retention_bytes=9,
             broadcast_id=4,

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 from tests.seeds import seeds
@@ -509,21 +509,18 @@ async def send_keys(channel, *keys):
         await producer.send_many(wp.Message(b"", key=key) for key in keys)
 
 
-@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("is_finished", [False, True])
 @on_virtual_time
-async def test_a_trimmed_message_holds_up_no_key_and_is_not_counted(is_running):
-    async with a_channel() as (_, channel), worker(channel, ordered="key") as jobs:
-        await send_keys(channel, b"k", b"k")
-        first = await anext(jobs)
-        if is_running:
-            await channel.trim("latest")
-        await jobs.nack(first, delay_s=3600)
-        await jobs.flush()
-        await channel.trim("latest")
-        state = await channel.describe_queue("w")
-        assert (state.waiting, state.delayed, state.dead) == (0, 0, 0)
+async def test_a_trimmed_job_stops_its_queue_unless_its_worker_finishes_it(is_finished):
+    async with a_channel() as (_, channel):
         await send_keys(channel, b"k")
-        assert [one.offset for one in await jobs.take(timeout_s=3)] == [2]
+        with nullcontext() if is_finished else pytest.raises(wp.OutOfRange, match="reset"):
+            async with worker(channel, ordered="key") as jobs:
+                first = await anext(jobs)
+                await channel.trim("latest", force=True)
+                await (jobs.ack(first) if is_finished else jobs.nack(first, delay_s=3600))
+                await send_keys(channel, b"k")
+                assert [one.offset for one in await jobs.take(timeout_s=3)] == [1]
 
 
 @on_virtual_time

@@ -147,7 +147,7 @@ async def test_a_backup_warns_of_a_replica_that_the_store_cannot_start_either(
     async with database() as db:
         await with_snapshots(db, names)
         await write_round(db, "c")
-        await db.rows.trim("latest")
+        await db.rows.trim("latest", force=True)
         await write_round(db, "d")
         await back_up(db.store, tmp_path)
         assert "replica 'state' of channel 'rows' cannot start" in caplog.text

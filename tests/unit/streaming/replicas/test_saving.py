@@ -278,7 +278,7 @@ async def test_a_state_that_a_trim_has_passed_during_its_upload_is_not_listed(mo
 
     async def slowly(*arguments):
         await write_round(db, "b", replica)
-        await db.rows.trim("latest")
+        await db.rows.trim("latest", force=True)
         return await upload(*arguments)
 
     async with database() as db, Rows().of(db.rows, db.saved) as replica:
@@ -343,7 +343,7 @@ async def test_a_snapshot_is_not_loaded_if_a_partition_that_was_added_since_is_t
         await with_snapshots(db, "a")
         await db.client.alter_channel("rows", partitions=2)
         await send(db.rows.partition(1), "lost")
-        await db.rows.partition(1).trim("latest")
+        await db.rows.partition(1).trim("latest", force=True)
         with pytest.raises(wp.OutOfRange, match="does not fit the channel"):
             await (state := Rows()).of(db.rows, db.saved)
         assert state.loads == 0

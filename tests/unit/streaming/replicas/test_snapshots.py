@@ -130,7 +130,7 @@ async def test_a_running_replica_repairs_a_channel_that_was_trimmed_past_its_sna
     async with database() as db, Rows().of(db.rows, db.saved) as replica:
         await with_snapshots(db, "ab")
         await write_round(db, "c", replica)
-        await db.rows.partition(1).trim("latest")
+        await db.rows.partition(1).trim("latest", force=True)
         with pytest.raises(wp.OutOfRange, match=r"snapshot 2 .* does not fit the channel"):
             await recovered(db)
         with pytest.raises(wp.Corrupt, match="cannot start"):

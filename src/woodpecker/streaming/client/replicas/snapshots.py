@@ -337,7 +337,7 @@ class Snapshots:
         moving = partial(self._move, admin, place)
         await with_retries(self._env.runtime, moving, Fenced, tries=RESET_TRIES)
         if trims:
-            await trim(admin, start_at(place), dry_run=False, hold=True, count_for_s=0)
+            await trim(admin, start_at(place), dry_run=False, force=False, count_for_s=0)
 
     async def _move(self, admin: SubscriptionAdmin, place: Position) -> None:
         state = await admin.state(self._subscription, create=True)

@@ -280,8 +280,8 @@ class SubscriptionAdmin:
                     return True
         return False
 
-    async def trim(self, before: int) -> None:
-        """Hide the channel's messages below the seq ``before``."""
+    async def trim(self, before: int, *, force: bool = False) -> None:
+        """Hide the channel's messages below the seq ``before``. Raises: Conflict: one is held."""
 
         def make(owner: MapEntry) -> AppendControl:
             return AppendControl(
@@ -290,6 +290,7 @@ class SubscriptionAdmin:
                 kind="vc-trim",
                 vcid=self._info.vcid,
                 trim_before=before,
+                force=force,
             )
 
         what = f"trim of channel {self._info.name!r}"

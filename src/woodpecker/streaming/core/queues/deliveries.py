@@ -149,6 +149,17 @@ class Deliveries:
         ):
             self._finished += [row[:2] for row in spans.take(first, end)]
 
+    def is_overtaken_by(self, start: int) -> bool:
+        """Whether it holds a message below the channel's start that has yet to be delivered [C1033]."""
+        waiting = self.unread, self.ready, self.alone, self.delayed, self.blocked
+        return self.settings.holds and any(one.rows and one.rows[0][0] < start for one in waiting)
+
+    def count_waiting(self, start: int, end: int) -> int:
+        """Return how many offsets between the channel's start and its end wait for a worker."""
+        admitted = self.ready, self.alone, self.blocked
+        kept = sum(one.count - count_of(one.within(0, start)) for one in admitted)
+        return kept + count_of(self.unread.within(start, end))
+
     # --- workers and their credit ---
 
     def attach(self, worker: int, terms: WorkerTerms) -> None:

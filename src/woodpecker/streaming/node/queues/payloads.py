@@ -209,8 +209,13 @@ class Payloads:
     def _add(self, stretch: Stretch) -> None:
         if stretch.filtered_bytes:
             self._quota.charge(self._leader.read_rates(self._vcid), stretch.filtered_bytes)
-        for gap in stretch.gaps():
-            self._state.skip(*gap)
+        # The start may have moved during the read, and what it has removed is no gap [C1033].
+        holds = self._state.settings.holds
+        counted = self._leader.sequencer.fold.offsets.get(self._vcid)
+        lowest = counted.start if holds and counted else 0
+        for first, end in stretch.gaps():
+            if end > lowest:
+                self._state.skip(max(first, lowest), end)
         # The first chunk is the one that is waited for, so it must be evicted last.
         for chunk in reversed(stretch.chunks):
             if self._is_needed(chunk):

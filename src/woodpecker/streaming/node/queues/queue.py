@@ -25,7 +25,7 @@ from woodpecker.streaming.core.queues.records import (
     Rejection,
     StartQueue,
 )
-from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged, overlapping
+from woodpecker.streaming.core.queues.spans import Range, Ranges, merged, overlapping
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import Start
@@ -40,6 +40,7 @@ from woodpecker.streaming.node.queues.starting import (
     as_refusals,
     check_settings,
     invalid,
+    overtaken,
 )
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -131,6 +132,11 @@ class Queue:
         own = self.state.unfinished
         return rules.room_for(own, self._around.load.unfinished - self._counted + own)
 
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether unfinished messages were removed, which stops it until it is reset [C1033]."""
+        return self.state.is_overtaken_by(self._offsets.get(self.vcid, _NO_OFFSETS).start)
+
     # --- workers ---
 
     def attach(
@@ -148,6 +154,8 @@ class Queue:
             lock_ms, max_deliveries: replace the queue's settings for this worker, unless 0.
         """
         self._check()
+        if self.is_overtaken:
+            raise Refused(overtaken(self._leader, self.vcid, self.name))
         self._attached += 1
         worker = AttachedWorker(self, self._attached, on_messages, on_end, is_kafka=is_kafka)
         terms = rules.WorkerTerms(
@@ -247,6 +255,7 @@ class Queue:
         with as_refusals():
             first = await resolve_start(leader, self.vcid, start)
         self._check()
+        first = max(first, self._offsets[self.vcid].start)
         record = StartQueue(channel=self.vcid, name=self.name, settings=self.settings, first=first)
         leader.write_record(record)
         old, self.state = self.state, Deliveries(leader.sequencer.fold.queues[self.vcid, self.name])
@@ -264,7 +273,6 @@ class Queue:
         self._skip_removed()
         state, fold = self.state, self._leader.sequencer.fold
         start = min(fold.offsets[self.vcid].start, self._end)
-        unread = count_of(state.unread.within(start, self._end))
         return QueueDescription(
             vcid=self.vcid,
             name=self.name,
@@ -272,7 +280,7 @@ class Queue:
             generation=self.generation,
             first=max(fold.queues[self.vcid, self.name].first, start),
             end=self._end,
-            waiting=unread + state.ready.count + state.alone.count + state.blocked.count,
+            waiting=state.count_waiting(start, self._end),
             running=state.running,
             delayed=state.delayed.count,
             rejected=state.rejecting.count + state.rejected.count,
@@ -444,7 +452,7 @@ class Queue:
             raise Refused(gone(self.vcid))
 
     def _skip_removed(self) -> None:
-        """Finish the waiting messages below the channel's start, so that they hold up no key.
+        """Stop if messages wait below the channel's start. A share group's queue skips them.
 
         A message that was locked when the start moved may come back at any later time.
         """
@@ -452,8 +460,17 @@ class Queue:
         row = fold.queues.get((self.vcid, self.name))
         if row is not None:
             self._first, start = row.first, fold.offsets[self.vcid].start
-            if row.first < start and self.state.unfinished:
+            if self.is_overtaken:
+                self._dismiss(overtaken(self._leader, self.vcid, self.name))
+            elif row.first < start and self.state.unfinished and not self.settings.holds:
                 self.state.skip(0, start)
+
+    def _dismiss(self, why: Refusal) -> None:
+        for worker in list(self._workers.values()):
+            if worker.ended is None:
+                worker.release_all()
+                self.remove(worker, why)
+                worker.on_end(why)
 
     def _stable_end(self) -> int:
         oldest = self._leader.isolation.oldest_open(self.vcid)
@@ -507,11 +524,7 @@ class Queue:
 
     def _was_read(self, refusal: Refusal | None) -> None:
         if refusal is not None:
-            for worker in list(self._workers.values()):
-                if worker.ended is None:
-                    worker.release_all()
-                    self.remove(worker, refusal)
-                    worker.on_end(refusal)
+            self._dismiss(refusal)
         self.run()
 
     def _drop_payloads(self) -> None:

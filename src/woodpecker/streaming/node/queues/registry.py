@@ -112,6 +112,7 @@ class Queues:
                 f"a channel may have {rules.CHANNEL_QUEUES:,} shared subscriptions and share groups: "
                 "delete unused ones with `woodpecker subscription delete`"
             )
+        first = max(first, leader.sequencer.fold.offsets[vcid].start)
         record = StartQueue(channel=vcid, name=name, settings=settings, first=first)
         leader.write_record(record)
 

@@ -152,6 +152,8 @@ class QueueRequests:
     async def _position_of(self, queue: Queue, first: int, end: int) -> Position:
         """Return the position of the message at ``first``, or one that precedes it."""
         leader = self._leader
+        if queue.is_overtaken:
+            return Position(0)  # out of range, like the position of an ordinary subscription
         if (oldest := leader.isolation.oldest_open(queue.vcid)) is not None:
             end = min(end, oldest.offset)
         if first >= end:

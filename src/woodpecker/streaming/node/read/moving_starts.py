@@ -8,6 +8,7 @@ Every function may raise Refused and the errors of the store. ``core/read/start.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
@@ -37,6 +38,9 @@ from woodpecker.streaming.node.read.locating import (
 )
 from woodpecker.streaming.node.read.offset_reader import OffsetReader
 from woodpecker.streaming.node.serving import Serving
+
+Check = Callable[[Trim | Cut], Awaitable[None]]
+"""Runs just before a record is written, and may refuse it."""
 
 
 async def exact_start(serving: Serving, vcid: int, wanted: int = -1) -> ChannelStart:
@@ -92,7 +96,7 @@ async def check_counted(serving: Serving, vcid: int, offset: int) -> None:
         raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
 
 
-async def trim(serving: Serving, vcid: int, before: int) -> None:
+async def trim(serving: Serving, vcid: int, before: int, check: Check) -> None:
     """Remove the messages below a seq, and return when that is durable."""
     if before > serving.sequencer.acked:
         await serving.settled()
@@ -103,16 +107,20 @@ async def trim(serving: Serving, vcid: int, before: int) -> None:
     except Corrupt:
         # A trim is the way to give up damaged messages, so it must work without reading them.
         record = Trim(before=before)
+    await check(record)
     serving.starts.move(vcid, record)
     await serving.settled()
 
 
-async def delete_below(serving: Serving, vcid: int, offset: int) -> int:
+async def delete_below(serving: Serving, vcid: int, offset: int, check: Check | None = None) -> int:
     """Remove the messages below an acknowledged offset, and return the durable first offset."""
     if offset > serving.starts.sequenced(vcid).offset:
         await check_counted(serving, vcid, offset)
         position = await position_at(serving, vcid, offset)
-        serving.starts.move(vcid, await _cut_at(serving, vcid, position, offset))
+        record = await _cut_at(serving, vcid, position, offset)
+        if check is not None:
+            await check(record)
+        serving.starts.move(vcid, record)
     return (await exact_start(serving, vcid)).offset
 
 
@@ -167,7 +175,7 @@ async def apply_age(serving: Serving, vcid: int) -> None:
     if is_held or limits_of(fold, vcid)[0] != age_s:
         return
     try:
-        if _removes_messages(serving, vcid, record):
+        if removes_messages(serving, vcid, record):
             serving.starts.move(vcid, record)
         cutoff.applied[vcid] = expiry
     except Refused as error:
@@ -176,11 +184,13 @@ async def apply_age(serving: Serving, vcid: int) -> None:
             raise
 
 
-def _removes_messages(serving: Serving, vcid: int, record: Trim | Cut) -> bool:
+def removes_messages(serving: Serving, vcid: int, record: Trim | Cut) -> bool:
+    """Return False if the fold shows that a record would remove no message. Raises: Refused."""
     fold = serving.sequencer.fold
+    channel = channel_in(fold, vcid)
     if isinstance(record, Cut):
         return record.offset > fold.offsets[vcid].start
-    return record.before > channel_in(fold, vcid).seq + 1
+    return record.before > channel.seq + 1
 
 
 def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:

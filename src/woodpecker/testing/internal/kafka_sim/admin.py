@@ -100,7 +100,12 @@ class Admin(User):
         asked = records_api.DeleteRecordsPartition(partition_index=partition.index, offset=offset)
         topic = records_api.DeleteRecordsTopic(name=partition.topic.name, partitions=[asked])
         request = records_api.DeleteRecordsRequest(topics=[topic], timeout_ms=3_000)
-        await self.kafka.to_leader(partition, request, lambda found: found.topics[0].partitions[0])
+        try:
+            await self.kafka.to_leader(partition, request, lambda one: one.topics[0].partitions[0])
+        except Failed as failed:
+            if failed.error is not Error.POLICY_VIOLATION or not partition.topic.may_be_held:
+                raise
+            return
         self.town.coverage["records deleted"] += 1
 
     async def _delete(self, partition: Partition) -> None:

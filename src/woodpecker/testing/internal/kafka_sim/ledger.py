@@ -24,6 +24,7 @@ class Topic:
     retention_bytes: int | None = None
     is_doomed: bool = False  # it is deleted during the run
     is_cut: bool = False  # its oldest records are deleted on request during the run
+    may_be_held: bool = False  # a native queue may make the server refuse that
     mode: str | None = None
 
     @property

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 
 from woodpecker.testing.internal.kafka_sim import plan as kafka_plan
 from woodpecker.testing.internal.kafka_sim.ledger import Topic
@@ -66,6 +66,7 @@ def draw(seed: int) -> WorkPlan:
         base.topics = (Topic(name=kafka_plan.KEPT), Topic(name="cut", is_cut=True))
         base.users, base.pace_ms, base.settings = "kp", 300.0, with_joins(base.settings)
         base.progress, base.admin_s = "join streamed", 1.0
+    base.topics = tuple(replace(one, may_be_held=True) for one in base.topics)
     topics = [base.topics[0], *rng.choices(base.topics, k=rng.choice((0, 1)))]
     return WorkPlan(
         **{one.name: getattr(base, one.name) for one in fields(base)},

@@ -89,7 +89,7 @@ class Show(Course):
                 # A short retention may overtake this reader.
                 with suppress(Unavailable, OutcomeUnknown, OutOfRange):
                     if found := [one.position async for one in channel.consume(end="tail")]:
-                        await channel.trim(machine.rng.choice(found[:5]).seq)
+                        await channel.trim(machine.rng.choice(found[:5]).seq, force=True)
 
     def work_of(self, slot: str, machine: Machine) -> Coroutine[Any, Any, None]:
         return USERS[slot[0]](self.town, machine, self._channels[slot]).main()
