@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, takewhile
 
 from msgspec import field, structs
 
@@ -26,7 +27,7 @@ MAX_HEADERS_BYTES = 64 << 20
 Result = int | range
 
 # The timestamp policies under which an entry may take the time of its block.
-_WITHOUT_STAMPS = ("prefer", "arrival")
+_WITHOUT_STAMPS = ("prefer", "adjust", "arrival")
 _CLOSED = -1
 
 
@@ -310,6 +311,24 @@ class AppendQueue:
         draft.attach(future, self._next_seq)
         self._filling = None
 
+    def fix_times(self, sent_us: int) -> None:
+        """Give the queued entries their times now, so that a supplied one can be checked.
+
+        They would otherwise take the later time of their block, and raise the supplied one.
+
+        Args:
+            sent_us: the time of the last entry that has left the queue.
+        """
+        self.close_fast_path()
+        time_us = max(self.last_timestamp_us, sent_us)
+        unstamped = [*takewhile(lambda draft: draft.timestamps is None, reversed(self.drafts))]
+        for draft in reversed(unstamped):
+            if draft.payloads:
+                waited_us = math.ceil((self._now_ms() - draft.first_ms) * 1000)
+                time_us = max(time_us, self._now_us() - waited_us)
+                draft.timestamps = [time_us] * draft.count
+        self.last_timestamp_us = time_us
+
     def takes_unchanged(self, timestamps: range) -> bool:
         """Whether the policy stores these timestamps as they are, judging by their two ends."""
         return (
@@ -368,10 +387,13 @@ class AppendQueue:
             draft.headers.extend(headers if headers is not None else [()] * count)
         elif headers is not None:
             draft.headers = [*[()] * draft.count, *headers]
-        if draft.timestamps is not None:
-            draft.timestamps.extend(stamps if stamps is not None else [self._now_us()] * count)
-        else:
+        if draft.timestamps is None:
             draft.timestamps = stamps
+        elif stamps is not None:
+            draft.timestamps.extend(stamps)
+        else:
+            self.last_timestamp_us = max(self.last_timestamp_us, self._now_us())
+            draft.timestamps.extend([self.last_timestamp_us] * count)
 
     # --- removing drafts ---
 

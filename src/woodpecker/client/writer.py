@@ -87,8 +87,9 @@ class LogWriter(WriterControl):
         Args:
             payload: Up to 64 MiB of bytes.
             headers: A mapping or a list of pairs. Strings are encoded as UTF-8.
-            timestamp_us: Microseconds since 1970. The log's ``timestamps`` option decides how the
-                value is used.
+            timestamp_us: Microseconds since 1970. By default it is stored unchanged, or refused if
+                it is below the previous entry's or over an hour ahead. The log's ``timestamps``
+                option can change that.
             expect_seq: Write the entry only if it gets exactly this seq.
         Raises:
             InvalidRequest: The entry is invalid. The writer stays usable.
@@ -153,7 +154,7 @@ class LogWriter(WriterControl):
         if committer.submissions.is_blocking:
             committer.submissions.must_wait = True
             committer.stop_lingering()
-        elif not committer.room.use_promise():
+        elif not committer.room.keeps_promise:
             raise self._queue.overloaded(cost_bytes)
 
     def _submit_plain(self, payload: Payload) -> asyncio.Future[Any] | None:
@@ -179,6 +180,8 @@ class LogWriter(WriterControl):
         future = self._new_future()
         self._check_expected(expect_seq)
         self._committer.reserve(len(data))
+        if timestamp_us is not None:
+            self._committer.fix_times()
         self._queue.put(
             [data],
             future,
@@ -290,6 +293,8 @@ class LogWriter(WriterControl):
             future.set_result(range(base, base))
             return future
         self._committer.reserve(size)
+        if stamps is not None:
+            self._committer.fix_times()
         self._queue.put(
             payloads,
             future,

@@ -73,7 +73,7 @@ async def test_from_a_time_to_come_nothing_older_is_given(log: wp.Log) -> None:
         return wp.Entry(payload, timestamp_us=int(moment.timestamp() * 1e6))
 
     async with await log.open_writer() as writer, asyncio.timeout(30):
-        await writer.append(b"old")
+        await writer.append_many([entry(b"old", 0)])
         reader = log.read(now + timedelta(minutes=30), follow=True)
         waiting = asyncio.ensure_future(anext(reader))
         for minutes in (0, 10, 29):

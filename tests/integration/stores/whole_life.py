@@ -39,7 +39,7 @@ async def live(connect: Connect, mode: str) -> None:
         with pytest.raises(wp.Fenced):
             await first.append(b"too late")
         await first.close()
-        await second.append(payload(90), headers=[("id", "7"), ("id", "8")], timestamp_us=5)
+        await second.append(payload(90), headers=[("id", "7"), ("id", "8")])
         await second.close()
         await _care(connect, client, log)
         assert await log.end() == 91

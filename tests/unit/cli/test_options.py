@@ -192,9 +192,19 @@ def test_a_reversed_range_is_explained(cli, later, earlier):
 TIMES = [1_766_000_005_000_000, 1_766_000_001_000_000, 4_000_000_000_000_000, None]
 
 
+def test_append_refuses_a_timestamp_that_it_cannot_keep(cli):
+    lines = [json.dumps({"payload": "", "timestamp_us": at}) for at in TIMES[:2]]
+    cli.ok("log", "create", "x")
+    cli.ok("append", "x", "--format", "jsonl", "-e", lines[0])
+    done = cli("append", "x", "--format", "jsonl", "-e", lines[1])
+    assert done.exit_code != 0
+    assert "`adjust`" in done.stderr
+    assert len(cli.ok("read", "x", "--format", "jsonl").splitlines()) == 1
+
+
 @pytest.mark.parametrize(
     ("policy", "changed", "said"),
-    [("prefer", 2, "raised 1 .* lowered 1"), ("arrival", 3, "--timestamps arrival")],
+    [("adjust", 2, "raised 1 .* lowered 1"), ("arrival", 3, "--timestamps arrival")],
 )
 def test_append_says_how_many_timestamps_it_changed(cli, policy, changed, said):
     Path("times").write_text(

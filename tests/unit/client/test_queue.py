@@ -10,7 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, AppendQueue
-from woodpecker.errors import NotWritten, Overloaded
+from woodpecker.errors import NotWritten
+from woodpecker.runtime.senders import Submissions
 
 MAX_BYTES, CUT_BYTES = 4_000, 1_000
 
@@ -32,7 +33,7 @@ class Model:
             last_timestamp_us=0,
             max_bytes=MAX_BYTES,
             cut_bytes=CUT_BYTES,
-            policy="prefer",
+            policy="adjust",
             now_us=lambda: 10,
             now_ms=lambda: 0.0,
         )
@@ -51,19 +52,18 @@ class Model:
         if what == "plain" and self.queue.put_plain(payloads[0], future):
             self.took(cost, count, future, result)
             return
-        try:
-            self.queue.put(
-                payloads,
-                future,
-                payload_bytes=total,
-                result=result,
-                headers=headers,
-                timestamps=[20] * count if what == "stamped" else None,
-            )
-        except Overloaded:
+        if not self.queue.has_room(cost):
             assert self.held() > 0 and self.held() + cost > MAX_BYTES
-        else:
-            self.took(cost, count, future, result)
+            return
+        self.queue.put(
+            payloads,
+            future,
+            payload_bytes=total,
+            result=result,
+            headers=headers,
+            timestamps=[20] * count if what == "stamped" else None,
+        )
+        self.took(cost, count, future, result)
 
     def took(self, cost, count, future, result) -> None:
         assert self.held() == 0 or self.held() + cost <= MAX_BYTES
@@ -91,7 +91,8 @@ class Model:
             assert (queue.next_seq, queue.taken_bytes) == (self.next_seq, self.held())
         elif what == "refuse" and queue.drafts:
             first = queue.drafts[0].base_seq
-            queue.refuse_all(NotWritten("no"))
+            queue.refuse_all(NotWritten("no"), submissions := Submissions({}))
+            submissions.dismiss()
             self.costs = [(seq, cost) for seq, cost in self.costs if seq < first]
             self.next_seq = first
             self.waiting = [pair for pair in self.waiting if not pair[0].done()]

@@ -74,7 +74,9 @@ async def test_what_no_member_has_is_packed_anew_with_its_seqs():
         site.cluster.network.cut("writer", "n1")  # nothing sent from here on arrives anywhere
         site.cluster.node(3).crash()
         waiting = [writer.submit(b"%d" % number) for number in range(3)]
-        waiting += [writer.submit(b"%d" % number, timestamp_us=7) for number in range(3, 6)]
+        await asyncio.sleep(0.001)
+        now_us = site.env.runtime.now_us()
+        waiting += [writer.submit(b"%d" % number, timestamp_us=now_us) for number in range(3, 6)]
         await asyncio.sleep(0.1)
         batch = asyncio.ensure_future(writer.append_many([b"x" * 300_000, b"y" * 300_000]))
         site.cluster.node(2).start()
@@ -89,6 +91,7 @@ async def test_what_no_member_has_is_packed_anew_with_its_seqs():
         assert (first.end.seq, second.base_seq) == (2, 2)
         numbers = [b"%d" % number for number in range(6)]
         assert await site.entries() == [b"a", b"b", *numbers, b"x" * 300_000, b"y" * 300_000]
+        assert [entry.timestamp_us async for entry in a_log(site).read(5, 8)] == [now_us] * 3
         await writer.append(b"after")
         await writer.close()
         assert len(await site.entries()) == 11

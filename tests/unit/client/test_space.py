@@ -70,7 +70,7 @@ async def test_a_dropped_unsealed_segment_leaves_its_producers_in_the_anchor():
     env = World().env()
     log = await create(env)
     async with await log.open_writer(producer="p") as writer:
-        await writer.append(b"plain")
+        await writer.append(b"plain", timestamp_us=1)
     await fill(log, 1, first=1)
     await log.trim(1)
     assert await drop_trimmed(env, log.name) == 1

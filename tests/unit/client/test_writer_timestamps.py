@@ -20,8 +20,33 @@ async def stored(world) -> list[int]:
 
 
 @on_virtual_time
-async def test_prefer_takes_what_is_supplied_clamped_from_below_and_above():
-    async with a_world(timestamps="prefer") as world:
+async def test_by_default_a_supplied_time_is_kept_or_refused_whatever_is_mixed():
+    async with a_world(segment_max_blocks=3, linger_ms=20) as world:
+        given, refused = {}, 0
+        for number in range(2):
+            async with await world.writer(number) as writer:
+                for n in range(200):
+                    now_us = world.site(number).runtime.now_us()
+                    us = [None, now_us, None, now_us - 9_000, None, now_us + 2 * HOUR_US, now_us]
+                    us = us[n * n % 11 % 7]
+                    try:
+                        writer.submit(bytes(n % 3 * 200_000), timestamp_us=us)
+                    except InvalidRequest:
+                        assert us != now_us
+                        refused += 1
+                    else:
+                        given[writer.next_seq - 1] = us
+                    await asyncio.sleep(n % 4 * 0.004)
+        times = await stored(world)
+        assert times == sorted(times)
+        assert [us or times[seq] for seq, us in given.items()] == times
+        assert refused
+        assert sum(map(bool, given.values())) > 50
+
+
+@on_virtual_time
+async def test_adjust_takes_what_is_supplied_clamped_from_below_and_above():
+    async with a_world(timestamps="adjust") as world:
         async with await world.writer() as writer:
             for us in (5, 3, START_US - 7, START_US + 2 * HOUR_US, 1):
                 await writer.append(b"x", timestamp_us=us)
@@ -94,7 +119,7 @@ async def test_a_session_does_not_raise_the_times_of_older_entries():
 
 @on_virtual_time
 async def test_times_never_fall_whatever_is_mixed_and_however_the_clock_jumps():
-    async with a_world(segment_max_blocks=3) as world:
+    async with a_world(timestamps="adjust", segment_max_blocks=3) as world:
         for number in range(3):
             writer = await world.writer(number)
             jobs: list[Any] = []
@@ -114,7 +139,7 @@ async def test_times_never_fall_whatever_is_mixed_and_however_the_clock_jumps():
 
 
 @pytest.mark.parametrize("wrong", [-1, 1 << 63, "now", 1.5])
-@pytest.mark.parametrize("policy", ["prefer", "arrival", "require", "exact"])
+@pytest.mark.parametrize("policy", ["prefer", "adjust", "arrival", "require", "exact"])
 @on_virtual_time
 async def test_a_timestamp_that_is_none_is_refused(policy: str, wrong: object):
     async with a_world(timestamps=policy) as world, await world.writer() as writer:

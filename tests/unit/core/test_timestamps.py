@@ -15,9 +15,10 @@ CLOCK = 10 * AHEAD_LIMIT_US
     [
         ("prefer", 0, None, CLOCK),
         ("prefer", 0, 7, 7),
-        ("prefer", 9, 7, 9),
+        ("prefer", 7, 7, 7),
+        ("adjust", 9, 7, 9),
         ("prefer", CLOCK + 5, None, CLOCK + 5),
-        ("prefer", 0, CLOCK + 2 * AHEAD_LIMIT_US, CLOCK + AHEAD_LIMIT_US),
+        ("adjust", 0, CLOCK + 2 * AHEAD_LIMIT_US, CLOCK + AHEAD_LIMIT_US),
         ("arrival", 0, 7, CLOCK),
         ("arrival", CLOCK + 5, 7, CLOCK + 5),
         ("require", 0, 7, 7),
@@ -39,6 +40,8 @@ def test_what_is_stored(policy: str, previous: int, supplied: int | None, stored
         ("exact", None),
         ("require", CLOCK + AHEAD_LIMIT_US + 1),
         ("exact", 99),
+        ("prefer", 99),
+        ("prefer", CLOCK + AHEAD_LIMIT_US + 1),
         *((policy, wrong) for policy in POLICIES for wrong in (-1, 1 << 63, "7", 7.0)),
     ],
 )
