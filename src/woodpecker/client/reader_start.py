@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
@@ -44,6 +45,14 @@ async def tail(env: Environment, name: str, log_id: str) -> int:
     Raises: NotFound: the log is gone. Unavailable: a store was unreachable for a minute. Corrupt.
     """
     return await _Finder(env, name, log_id).tail()
+
+
+async def whole_tail(env: Environment, name: str, log_id: str) -> int:
+    """Return a tail that covers all that was acknowledged before the call, or fail [L1020].
+
+    Raises: as ``tail``.
+    """
+    return await _Finder(env, name, log_id).tail(wanted_seq=math.inf)
 
 
 async def acknowledged_tail(env: Environment, name: str, log_id: str) -> int:
@@ -111,12 +120,15 @@ async def resolve_range(
 ) -> Range:
     """The range that a reader opened now has to read.
 
-    Without ``follow`` it never reaches beyond the tail as it is now.
+    Without ``follow`` it never reaches beyond the tail as it is now. A range that ends at the tail
+    has every entry that was acknowledged before the call [L1020].
     Raises: OutOfRange: it begins below the trim point or, without ``follow``, beyond the tail; and as ``tail``.
     """
     finder = _Finder(env, name, log_id)
     tail_seq: int | None = None
-    if not follow or isinstance(start, BeforeTail) or isinstance(end, BeforeTail):
+    if not follow or isinstance(end, BeforeTail):
+        tail_seq = await finder.tail(wanted_seq=end.seq if isinstance(end, AtSeq) else math.inf)
+    elif isinstance(start, BeforeTail):
         tail_seq = await finder.tail()
     seq = await finder.resolve(start, tail_seq)
     manifest = await finder.manifest()
@@ -155,11 +167,12 @@ class _Finder:
             else:
                 return manifest
 
-    async def tail(self) -> int:
+    async def tail(self, *, wanted_seq: float = 0) -> int:
+        """Return the tail. Below ``wanted_seq``, it covers all that was acknowledged."""
         while True:
             manifest = await self.manifest()
             try:
-                return await self._visible_end(manifest)
+                return await self._visible_end(manifest, wanted_seq)
             except (NotFound, Unavailable) as error:
                 await self._retries.back_off(error)
 
@@ -185,13 +198,15 @@ class _Finder:
             case AtTime(timestamp_us=timestamp_us):
                 return await self._seq_at(timestamp_us)
 
-    async def _visible_end(self, manifest: Manifest) -> int:
+    async def _visible_end(self, manifest: Manifest, wanted_seq: float) -> int:
         segment = manifest.open_segment
         if segment is None:
             return manifest.next_seq
         source = self._env.source(manifest, segment)
         try:
             visible = await source.visible_end()
+            if visible < wanted_seq and isinstance(source, LaggingSource):
+                visible = max(visible, await self._acknowledged_end(source, visible))
         finally:
             await source.close()
         now = await self.manifest()
@@ -199,6 +214,16 @@ class _Finder:
             visible = max(visible, now.next_seq)  # sealed meanwhile, its blocks perhaps deleted
         # The client that trimmed had seen that the log is readable up to the trim point.
         return max(visible, segment.base_seq, manifest.trim_point)
+
+    async def _acknowledged_end(self, source: LaggingSource, visible: int) -> int:
+        try:
+            return await source.acknowledged_end()
+        except Unavailable as error:
+            raise Unavailable(
+                f"log {self._name!r}: acknowledged entries from seq {visible} on may be missing "
+                f"({error}). Start its journals or run `woodpecker log recover`, or read only up to "
+                f"seq {visible}"
+            ) from error
 
     async def _seq_at(self, timestamp_us: int) -> int:
         while True:

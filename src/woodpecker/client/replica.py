@@ -11,6 +11,7 @@ from typing import Self
 from woodpecker.client import reader
 from woodpecker.client.entry import Entry
 from woodpecker.client.environment import Environment
+from woodpecker.client.reader_start import whole_tail
 from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_counts, why_no_writing
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.client.snapshots import SnapshotFile, SnapshotStore
@@ -121,9 +122,7 @@ class Replica(BaseReplica):
     async def catch_up(self, *, timeout_s: float | None = None) -> None:
         """Wait until all entries before the log's current tail have been applied.
 
-        After ``Log.open_writer``, that includes every entry of the earlier writers. In mode
-        ``quorum``, the tail can be a moment behind a running writer, so pass its seq to
-        ``wait_for`` if you must see a certain entry.
+        That includes every entry that was acknowledged before the call.
 
         Raises:
             TimeoutError: ``timeout_s`` has passed. The replica stays usable.
@@ -132,7 +131,7 @@ class Replica(BaseReplica):
         self._check()
         self._check_caller("catch_up")
         async with asyncio.timeout(timeout_s):
-            if tail := await reader.tail(self._env, self._log, self._log_id):
+            if tail := await whole_tail(self._env, self._log, self._log_id):
                 await self.wait_for(tail - 1)
 
     async def snapshot(self) -> int:

@@ -17,6 +17,8 @@ tell a dead writer from an idle or a paused one, so nothing here may harm a writ
 - [L59] A replica does so only if the writer's token has ``CONTINUES``, because writers of older
   versions end when their segment is closed. It waits until the writer is overdue to close the
   segment itself, so that an idle writer is not disturbed.
+- [L1020] A read to the end does not wait for that. It asks the replicas itself, and begins once the
+  LAC of L56 has reached the highest block that the writer may have acknowledged.
 """
 
 from __future__ import annotations
@@ -64,6 +66,23 @@ def confirmed_by(acks: int, reports: Mapping[int, Report]) -> int:
     """Return the LAC that follows from the reports, which are keyed by the replica's index [L56]."""
     held = confirmed([report.synced for report in reports.values() if is_active(report)], acks)
     return max(held, max((report.lac for report in reports.values()), default=NO_BLOCK))
+
+
+def acknowledged_at_most(members: int, acks: int, reports: Mapping[int, Report]) -> int | None:
+    """Return a block above which nothing was acknowledged before the replicas were asked [L1020].
+
+    A replica that is silent or has lost records may have confirmed anything. None means that too
+    many are. As in a recovery, the lower bounds of the latter suffice once all have answered.
+    """
+    held = sorted((one.synced for one in reports.values() if one.is_complete), reverse=True)
+    unknown = members - len(held)
+    if unknown < acks:
+        last = held[acks - unknown - 1]
+    elif len(reports) == members:
+        last = max(one.synced for one in reports.values())
+    else:
+        return None
+    return max(last, *(one.lac for one in reports.values()))
 
 
 def lagging(reports: Mapping[int, Report]) -> list[int]:

@@ -190,6 +190,12 @@ class LaggingSource(Protocol):
         Raises: NotFound, as ``blocks`` does. Unavailable: too little of the store responds.
         """
 
+    async def acknowledged_end(self) -> int:
+        """Make all entries visible that were acknowledged before the call, and return their end.
+
+        Raises: as ``stored_end``, also if that cannot be done without a recovery.
+        """
+
 
 class Next(Enum):
     """What follows the blocks that a reader has seen."""

@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
-from msgspec import structs
+from msgspec import json, structs
 
 from woodpecker.codec.block import Block
 from woodpecker.codec.header import parse_header
@@ -190,11 +190,18 @@ class FakeNode:
                 self.uploads.append(request)
                 self.cluster.on_upload(request, responder)
             case ListSegments():
-                # The metadata of these tests is never old, so there are no later segments.
-                responder.reply(Status(text=b"[]"))
+                responder.reply(Status(text=json.encode(self._rows(request))))
             case Tell():
                 self._told(request)
                 responder.reply(Done())
+
+    def _rows(self, request: ListSegments) -> list[dict[str, object]]:
+        # The metadata of these tests is never old, so there are no later segments.
+        replica = self._replica((request.log_id, request.segment_id))
+        if replica is None:
+            return []
+        key = {"log_id": request.log_id, "segment_id": request.segment_id}
+        return [key | structs.asdict(replica) | {"queued": None}]
 
     def _told(self, request: Tell) -> None:
         self.cluster.told.append((self.name, request.name))

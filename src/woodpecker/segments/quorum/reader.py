@@ -31,6 +31,7 @@ from woodpecker.runtime.waves import together
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import Links
+from woodpecker.segments.quorum.reports import confirm_acknowledged
 from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 
@@ -153,6 +154,17 @@ class QuorumSource:
         if len(answers) - len(ends) >= self._copies.ensemble.acks:
             raise Unavailable(f"{self._copies}: only {len(ends)} of its replicas respond")
         return max(ends)
+
+    async def acknowledged_end(self) -> int:
+        """Return a visible end that covers all that was acknowledged before the call [L1020]."""
+        if self._end is not None or self._writer is not None:
+            return await self.visible_end()
+        index, last = await confirm_acknowledged(self._copies, self._runtime)
+        await self._visible_at(index)
+        number, end_seq = self._confirmed.of(self._key) or (NO_BLOCK, self._base_seq)
+        if number < last:
+            raise Unavailable(f"{self._copies}: {self._copies.peers[index]} was interrupted")
+        return end_seq
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
         """Wait for new entries. A polled replica responds as soon as more are visible."""

@@ -20,12 +20,16 @@ from woodpecker.core.replica import Target
 from woodpecker.core.silent_writers import Report
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.rpc.base import Answer, Link
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import together
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import Peer
 
 REPORT_MS = 2_000
 PROOF_MS = 250  # after this time, reading the manifest is the faster proof
+# The pauses after which a reader asks again, while a block is on its way to further replicas.
+CONFIRM_PAUSES_MS = (10, 100, 500)
 PASS_ON_BYTES = 256 << 10  # per request, as a node does this for many segments at once
 
 
@@ -110,6 +114,41 @@ async def confirm_stored(copies: Copies) -> bool:
         _tell(copies, reports)
     is_heard = all(index in reports or copies.peers[index].is_gone for index in indexes)
     return is_heard and not has_told and not lagging
+
+
+async def confirm_acknowledged(copies: Copies, runtime: Runtime) -> tuple[int, int]:
+    """Make all that was acknowledged visible [L1020].
+
+    Returns: a replica that has it, and the block that the replica must now show.
+    Raises: Unavailable: too few replicas respond, or too few unfenced ones hold the last block.
+    """
+    members, acks, goal = len(copies.peers), copies.ensemble.acks, None
+    reports: dict[int, Report] = {}
+
+    async def ask(index: int) -> None:
+        if (report := await report_of(copies.peers[index], copies.targets[index])) is not None:
+            reports[index] = report
+
+    for pause_ms in (*CONFIRM_PAUSES_MS, 0):
+        asking = [runtime.spawn(ask(index), "ask a replica") for index in range(members)]
+        try:
+            # A silent replica delays nobody if the others agree.
+            for answer in asyncio.as_completed(asking):
+                await answer
+                bound = rules.acknowledged_at_most(members, acks, reports)
+                goal = min((one for one in (goal, bound) if one is not None), default=None)
+                if goal is None:
+                    continue
+                fullest = max(reports, key=lambda index: reports[index].synced)
+                if goal <= min(rules.confirmed_by(acks, reports), reports[fullest].synced):
+                    _tell(copies, reports)
+                    return fullest, goal
+        finally:
+            await cancel_and_wait(*asking)
+        if goal is None:
+            raise Unavailable(f"{copies}: only {len(reports)} of its {members} replicas respond")
+        await runtime.sleep_ms(pause_ms)
+    raise Unavailable(f"{copies}: its last block may be acknowledged, but cannot be confirmed")
 
 
 def _tell(copies: Copies, reports: dict[int, Report]) -> bool:
