@@ -20,6 +20,7 @@ UNIT = 4096
 
 async def write_some(log: wp.Log, writers: int = 2) -> None:
     """Segments of some small blocks, with headers, times, a producer's batch."""
+    await log.alter(timestamps="adjust")
     for number in range(writers):
         async with await log.open_writer(producer="p") as writer:
             for _ in range(2):

@@ -7,7 +7,11 @@ from collections.abc import Iterable
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.core.channels.broadcasts import GENERATED_KEY_S, REMEMBER_MAX_S
+from woodpecker.streaming.core.channels.broadcasts import (
+    GENERATED_KEY_S,
+    REMEMBER_MAX_S,
+    problem_of,
+)
 from woodpecker.streaming.core.features import BARRIERS, needs_level
 from woodpecker.streaming.core.records import BroadcastState
 from woodpecker.streaming.core.values import Properties
@@ -32,6 +36,8 @@ async def send_broadcast(
     Raises: as ``StreamingClient.broadcast``.
     """
     _check(key, barrier, remember_s)
+    if problem := problem_of(properties):
+        raise InvalidRequest(problem)
     # A generated key must outlast all retries of this call.
     needed_s = min(max(GENERATED_KEY_S, 2 * env.timeout_ms // 1000), REMEMBER_MAX_S)
     request = Broadcast(

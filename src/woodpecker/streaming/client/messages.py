@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
+from itertools import chain, islice, repeat
 from reprlib import repr as brief
 from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
@@ -13,6 +13,7 @@ from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
 from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
+    TYPE_MAX_CHARS,
     PartitionId,
     Position,
     Properties,
@@ -28,6 +29,8 @@ Text = bytes | str
 PropertyInput = Mapping[str, Text] | Mapping[bytes, Text] | Iterable[tuple[Text, Text]]
 
 MESSAGE_OVERHEAD_BYTES = 64  # what a queued message costs besides its bytes, about
+# No message has more, so these limits only keep absurd arguments out of the frames.
+MOST_PAIRS, FILTER_MAX_BYTES = 25_000, 32 << 20
 PLAIN = frozenset({bytes})
 
 T = TypeVar("T")
@@ -272,6 +275,9 @@ class Message:
                 raise InvalidRequest(
                     f"{self!r}: {what} of {size} bytes; at most {limit} are allowed"
                 )
+        if self.type is not None and len(self.type) > TYPE_MAX_CHARS:
+            text = f"a type of {len(self.type)} characters; at most {TYPE_MAX_CHARS} are allowed"
+            raise InvalidRequest(f"{self!r}: {text}")
 
     def piece(self, first: int, end: int) -> Message:
         """Internal: return a part of the payload. The first part also has the other fields."""
@@ -367,11 +373,15 @@ def as_where(where: Where) -> Where:
     """A filter with texts and mappings as they stand in messages. Raises: InvalidRequest."""
     if not isinstance(where, Where):
         raise InvalidRequest(f"where={brief(where)}: a Where(type=, key=, properties=)")
-    return Where(
+    where = Where(
         type=where.type if where.type == "" else as_type(where.type),
         key=None if where.key is None else as_bytes(where.key, "a key"),
         properties=as_properties(where.properties),
     )
+    size_bytes = sum(map(len, chain((where.type or "", where.key or b""), *where.properties)))
+    if size_bytes > FILTER_MAX_BYTES:
+        raise InvalidRequest(f"a filter of {size_bytes} bytes is larger than any message can match")
+    return where
 
 
 def as_properties(properties: PropertyInput | None) -> Properties:
@@ -379,7 +389,10 @@ def as_properties(properties: PropertyInput | None) -> Properties:
     if not properties:
         return ()
     try:
-        items = properties.items() if isinstance(properties, Mapping) else list(properties)
+        given = properties.items() if isinstance(properties, Mapping) else properties
+        items = list(islice(given, MOST_PAIRS + 1))
+        if len(items) > MOST_PAIRS:
+            raise InvalidRequest(f"more than {MOST_PAIRS} properties: put them into the payload")
         if any(isinstance(item, str | bytes) for item in items):
             raise TypeError("a string is not a pair")
         pairs = tuple((as_bytes(k, "a name"), as_bytes(v, "a property")) for k, v in items)

@@ -18,6 +18,11 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.steps import at_once
 
 VALUES_MAX = 2_500_000  # a batch within the limits of the service has fewer
+LIST_VALUES_MAX = 100_000  # of a request with a user's list of pairs or names
+_WITH_LISTS = {
+    "Broadcast", "SendBroadcast", "CreateChannel", "ChangeChannel", "OpenCursor", "OpenShared",
+    "CreateQueue",
+}  # fmt: skip
 STEP_COUNT = 20_000  # the values that one step counts
 VARINT, LENGTH_DELIMITED = 0, 2  # wire types
 FIXED_BYTES = {1: 8, 5: 4}
@@ -32,17 +37,21 @@ class Parser:
 
     Args:
         value_bytes: the least that a value takes. A message too short for too many is not counted.
+        most: the limit of values.
     """
 
-    def __init__(self, message: type[Message], value_bytes: int = 1) -> None:
+    def __init__(
+        self, message: type[Message], value_bytes: int = 1, most: int = VALUES_MAX
+    ) -> None:
+        self._most = most
         self._message = message
         self._value_bytes = value_bytes
         self._inner = inner_of(message.DESCRIPTOR)
 
     def __call__(self, data: bytes | memoryview, *, is_counted: bool = False) -> Message:
         """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
-        if len(data) > VALUES_MAX * self._value_bytes and not is_counted:
-            check_values(data, self._inner)
+        if len(data) > self._most * self._value_bytes and not is_counted:
+            check_values(data, self._inner, self._most)
         try:
             return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
         except DecodeError:
@@ -50,10 +59,15 @@ class Parser:
 
     def in_steps(self, data: bytes | memoryview) -> Generator[int, None, Message]:
         """Do the same as a call, and yield the work of each step."""
-        if len(data) > VALUES_MAX * self._value_bytes:
+        if len(data) > self._most * self._value_bytes:
             # The copy cannot change between the steps.
-            yield from _checking(data := bytes(data), self._inner, VALUES_MAX)
+            yield from _checking(data := bytes(data), self._inner, self._most)
         return self(data, is_counted=True)
+
+
+def most_values(request: Any) -> int:  # a Descriptor, of either implementation
+    """Return the limit for a unary request, all of whose values are converted in one step."""
+    return LIST_VALUES_MAX if request.name.removesuffix("Request") in _WITH_LISTS else VALUES_MAX
 
 
 def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementation

@@ -55,7 +55,7 @@ from woodpecker.streaming.requests import partitions as partition_requests
 from woodpecker.streaming.requests import queues as queue_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
-from woodpecker.streaming.transport.grpc_bounds import Parser
+from woodpecker.streaming.transport.grpc_bounds import Parser, most_values
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import (
     assignment_pb2,
@@ -622,7 +622,7 @@ class UnaryMethod:
     def __init__(self, path: str, request: Descriptor, reply: Descriptor) -> None:
         self.path = path
         self.request_message: type[Message] = GetMessageClass(request)
-        self.parse_request = Parser(self.request_message)
+        self.parse_request = Parser(self.request_message, most=most_values(request))
         self.reply_message: type[Message] = GetMessageClass(reply)
         self._descriptors = request, reply
 

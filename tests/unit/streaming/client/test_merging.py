@@ -95,7 +95,7 @@ async def test_a_cancelled_call_leaves_the_others_alone_and_flush_waits_for_all(
     "bad",
     [
         b"no key",
-        wp.Message(b"", key=b"k", type="t" * 257),
+        Verbatim(b"", b"k", "t" * 257, ()),
         wp.Message(b"", key=b"k", properties={b"%d" % at: b"" for at in range(4_097)}),
         Verbatim(b"", b"k" * 5_000, "", ()),
         wp.Message(bytes(5_001), key=b"k"),

@@ -8,7 +8,7 @@ from woodpecker.codec.kafka_records import HEADERS_MAX_COUNT
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import Where
-from woodpecker.streaming.transport import grpc_bounds, grpc_frames
+from woodpecker.streaming.transport import grpc_frames
 from woodpecker.streaming.transport.grpc_frames import STREAMS
 from woodpecker.streaming.transport.services import StreamKind
 
@@ -20,7 +20,7 @@ def test_a_dense_frame_is_counted_decoded_and_encoded_in_steps(monkeypatch):
     data = codec.encode(batch)
     assert len(list(codec.encode_or_steps(batch))) == len(list(codec.reading(data))) == 4
     assert codec.read(at_once(codec.encode_or_steps(batch))) == codec.read(data)
-    monkeypatch.setattr(grpc_bounds, "VALUES_MAX", 100_000)
+    monkeypatch.setattr(codec._parse, "_most", 100_000)
     assert len(list(codec.reading(data))) > 5
     assert at_once(codec.reading(data)) == batch
 

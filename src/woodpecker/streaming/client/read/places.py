@@ -145,6 +145,8 @@ def parse_stop(end: StopInput) -> Stop:
 def _check(place: Position) -> None:
     _in_bounds(place.seq)
     _in_bounds(place.index)
+    if not all(-MAX_PLACE <= value <= MAX_PLACE for value in (place.low, place.term)):
+        raise InvalidRequest(f"{place!r} is damaged: its low and its term must fit into 63 bits")
 
 
 def _in_bounds(value: int) -> int:

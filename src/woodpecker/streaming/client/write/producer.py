@@ -40,6 +40,7 @@ from woodpecker.streaming.client.write.large import send_large
 from woodpecker.streaming.client.write.produce_stream import ProduceLane
 from woodpecker.streaming.client.write.session import ProducerSession, Result
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.producer_names import PRODUCER_MAX_CHARS, name_of
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
 LEAST_KEEP_ALIVE_S, MOST_KEEP_ALIVE_S = 1.0, 60.0
@@ -123,6 +124,9 @@ class Producer:
         if self._session is not None:
             self.session.check()
             return self
+        if (length := len(name_of(self._session_name or ""))) > PRODUCER_MAX_CHARS:
+            text = f"a producer's name of {length} characters; the limit is {PRODUCER_MAX_CHARS}"
+            raise InvalidRequest(f"channel {self._info.name!r}: {text}")
         session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
         self._session, session.origin = session, origin_of(self._info)
         session.submissions = self._submissions

@@ -8,6 +8,7 @@ only the one with the higher epoch may write. Epochs are seqs of one log, so the
 
 from __future__ import annotations
 
+PRODUCER_MAX_CHARS = 200
 _SEPARATOR = "\x00@"
 _VCID_MAX_DIGITS = 19
 

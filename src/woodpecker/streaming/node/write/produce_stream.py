@@ -42,7 +42,12 @@ from woodpecker.streaming.core.write.orders import (
     grant,
     granted,
 )
-from woodpecker.streaming.core.write.producer_names import channel_of, in_channel, name_of
+from woodpecker.streaming.core.write.producer_names import (
+    PRODUCER_MAX_CHARS,
+    channel_of,
+    in_channel,
+    name_of,
+)
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
@@ -60,7 +65,6 @@ from woodpecker.streaming.ports import Stream
 # The usual limit for one stream's unanswered requests [C900], and that for its unsent responses.
 CREDIT_BYTES = 16 << 20
 LATER_MS = 100
-PRODUCER_MAX_CHARS = 200
 # A batch takes about this long on the event loop, and a microsecond more for so many bytes.
 BATCH_US, BYTES_PER_US = 60, 256
 ATTACH_US = 60
