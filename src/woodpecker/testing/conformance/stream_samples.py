@@ -18,6 +18,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
     EndForm,
+    GrowthCut,
     PartitionId,
     Position,
     Properties,
@@ -189,6 +190,8 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.Started(
         consumer=1, position=PLACE, tail=BARE, may_have_gap=True, marks_ends=True, created_tick=4
     ),
+    frames.Started(consumer=1, position=PLACE, tail=BARE, cuts=[GrowthCut(3, 7, 5)]),
+    frames.Grown(consumer=1, cuts=[GrowthCut(3, 7, 5), GrowthCut(8, 20, 17)]),
     frames.Data(
         consumer=1,
         more=True,
