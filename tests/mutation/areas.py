@@ -48,7 +48,7 @@ AREAS = {
         simulation/test_service_notes.py simulation/test_unreadable_logs.py
         integration/logs/test_repair.py integration/stores/test_second_metadata.py
         compatibility/stores/test_lost_sqlite.py models/test_backup_protocol.py""",
-        ("stream-restores", "stream-stamps", "stream-logins"),
+        ("stream-restores", "stream-stamps", "stream-logins", "stream-access-notes"),
     ),
     "transactions": Area(
         """streaming/core/txn/*.py streaming/node/txn/*.py streaming/core/tables/transaction*.py

@@ -46,8 +46,8 @@ SHORT_S, RESTORE_S = 10, 31
 REPAIR_EPOCHS = 1_000
 ORIGIN = "/objects/origin"
 # Parts of the keys of the objects that these releases did not write.
-NOT_IN_0_4 = ("stamps/note-", "/note-options", "journals/")
-NOT_IN_0_3 = ("stamps/", "/note-", "journals/", "names/", ORIGIN)
+NOT_IN_0_4 = ("stamps/note-", "protected/", "/note-options", "journals/")
+NOT_IN_0_3 = ("stamps/", "protected/", "/note-", "journals/", "names/", ORIGIN)
 
 
 class History(Story):
@@ -242,7 +242,7 @@ class History(Story):
             await asyncio.sleep(1)
         await store.close()
 
-    async def repair_once(self, *, killed_after_s=None, journals=None):
+    async def repair_once(self, *, killed_after_s=None, **options):
         """Run `woodpecker repair --yes`, and return its findings, or None if it is killed."""
         machine = self.cluster._new_machine("repair")
 
@@ -251,7 +251,7 @@ class History(Story):
             with patch.object(places, "check_store", AsyncMock()):
                 env = await (adapters := machine.places()).open()
             try:
-                plan = await plan_repair(env, journals=journals)
+                plan = await plan_repair(env, **options)
                 findings = await apply_repair(env, plan) if plan.findings.changes else plan.findings
             except wp.Unavailable as error:
                 if "repair again" not in str(error):
@@ -274,6 +274,9 @@ class History(Story):
         if any("--journals" in one.command for one in findings.holds):
             assert not self.has_notes
             findings = await self.repair_once(journals=len(self.journals.nodes))
+        if any("--confirm-users" in one for one in findings.problems):
+            assert self.level or not self.has_notes
+            findings = await self.repair_once(confirms_users=True)
         assert not findings.problems, findings.problems
         await self.restart_all()
         await self.cluster.start()

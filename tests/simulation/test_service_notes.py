@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
@@ -19,8 +20,10 @@ from woodpecker.core import silent_writers
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.streaming.codec.records import ACCESS, KAFKA_BROKERS, STAMP
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Quota
-from woodpecker.streaming.core.access.users import with_quota, with_user
+from woodpecker.streaming.core.access.users import with_quota, with_user, without_user
 from woodpecker.streaming.core.backup import notes
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -118,25 +121,121 @@ async def a_user_from_an_older_version(history):
         await recovers(history, {}, lifted_by=OPEN)
 
 
-async def a_user_from_an_outage(history):
+async def a_first_user_needs_the_bucket(history):
     await begin(history)
+    full = patch.object(SimObjectStore, "create", side_effect=wp.Unavailable("the bucket is full"))
+    with full, pytest.raises(wp.Unavailable, match=r"nothing was changed.*bucket is full"):
+        await history.add_user()
+    assert (await rules_of(history)).is_open
+    assert await history.admits_strangers()
+
+
+async def rules_of(history):
+    return (await history.records.load(ACCESS)).record
+
+
+async def change(history, decide):
+    async with history.cluster.store() as store:
+        return await access_of(store).change(decide)
+
+
+READ, WRITE = (users.make_grant(right, "a") for right in ("read", "write"))
+ALLOW, DENY = (Acl(Resource.TOPIC, "b", False, "ann", Operation.READ, no) for no in (False, True))
+
+
+async def with_three_users(history):
+    async with history.cluster.store() as store:
+        for name in ("ann", "ann", "bob", "cy"):
+            await access_of(store).add_key(name, grants=[READ, WRITE], with_key=True)
+        await access_of(store).set_password("bob", "the first password")
+    history.is_protected = True
+    await change(history, lambda rules: users.granted(rules, "Group:staff", [READ]))
+    await change(history, lambda rules: users.with_acls(rules, [ALLOW]))
+    return await begin(history)
+
+
+async def access_that_was_taken_away(history):
+    snapshot = await with_three_users(history)
+    before = await rules_of(history)
+    # No member is there to note what the commands leave out.
+    await history.cluster.kill()
+    for decide in (
+        lambda rules: without_user(rules, "cy"),
+        lambda rules: users.without_key(rules, "ann", 1),
+        lambda rules: users.revoked(rules, "ann", [WRITE]),
+        lambda rules: users.revoked(rules, "Group:staff", [READ]),
+        lambda rules: users.without_passwords(rules, "bob"),
+        lambda rules: users.without_acls(rules, [ALLOW]),
+        lambda rules: users.with_acls(rules, [DENY]),
+        lambda rules: users.with_newest_secret(users.with_secret(rules, "renewed")),
+    ):
+        wanted = await change(history, decide)
+    await recovers(history, snapshot)
+    found = await rules_of(history)
+    assert replace(found, secrets=wanted.secrets) == wanted
+    assert set(found.secrets).isdisjoint(before.secrets)
+
+
+async def a_removal_during_an_outage(history):
+    snapshot = await with_three_users(history)
     with stamps_out_of_reach():
-        await member_of(history).access.add_key("ann", with_key=False)
-        history.is_protected = True
+        outcome = await asyncio.gather(
+            member_of(history).access.change(lambda rules: without_user(rules, "cy")),
+            return_exceptions=True,
+        )
+        assert isinstance(outcome[0], wp.OutcomeUnknown)
+        assert "cy" not in member_of(history).authorizer.rules.users
         await asyncio.sleep(20)
         pending = [member_of(history)._pending_notes._sample()]
     await asyncio.sleep(20)
     pending.append(member_of(history)._pending_notes._sample())
-    await recovers(history, {}, lifted_by=ADD_USER)
-    assert pending == [1, 0]
+    await recovers(history, snapshot)
+    assert (pending, list((await rules_of(history)).users)) == ([1, 0], ["ann", "bob"])
 
 
-async def a_user_from_a_full_bucket(history):
-    await begin(history)
-    await history.cluster.kill()
-    with patch.object(SimObjectStore, "create", side_effect=wp.Unavailable("the bucket is full")):
-        await history.add_user()
-    await recovers(history, {}, lifted_by=OPEN)
+async def users_that_are_added_before_the_repair(history):
+    snapshot = await with_three_users(history)
+    await change(history, lambda rules: without_user(rules, "cy"))
+    await history.lose(snapshot)
+    await change(history, lambda rules: with_user(rules, "dee", grants=[READ]))
+    await history.recover()
+    assert list((await rules_of(history)).users) == ["ann", "bob", "dee"]
+
+
+async def users_without_a_note(history):
+    snapshot = await with_three_users(history)
+    await change(history, lambda rules: without_user(rules, "cy"))
+    await history.lose(snapshot)
+    await history.drop_notes([notes.ACCESS])
+    await history.repair_once()
+    await history.restart_all()
+    assert "--confirm-users" in str((await history.repair_once()).problems)
+    await history.restart_all()
+    assert not history.town.leaders()
+    await change(history, lambda rules: without_user(rules, "cy"))
+    await history.recover()
+    await history.check_messages()
+    assert list((await rules_of(history)).users) == ["ann", "bob"]
+
+
+# --- protection ---
+
+
+async def protected_topics(history):
+    for name in ("early", "later", "no-longer"):
+        await history.create(name, 1, protected=name != "later")
+    await history.client.alter_channel("no-longer", protected=False)
+    # The next coordinator writes what an older version has not noted.
+    await history.drop_notes([notes.PROTECTED])
+    await history.restart()
+    snapshot = await begin(history)
+    await history.client.alter_channel("later", protected=True)
+    await history.create("new", 1, protected=True)
+    for kept in (snapshot, {}):
+        await recovers(history, kept)
+        names = await history.client.list_channels()
+        found = [one for one in names if (await history.client.open_channel(one)).protected]
+        assert found == ["early", "later", "new"]
 
 
 # --- ids and the default retention ---
@@ -289,8 +388,10 @@ MUTANTS = [
     (a_change_just_after_a_restore, (AccessRecords, "_is_laxer", lambda *_: False)),
     (a_removed_user, ("woodpecker.streaming.metadata.access.CHECK_S", 0)),
     (a_user_from_an_older_version, (notes, "keeps_notes", lambda _: True)),
-    (a_user_from_an_outage, (ServiceNotes, "follow", nothing)),
-    (a_user_from_a_full_bucket, (ServiceNotes, "forget_open", nothing)),
+    (access_that_was_taken_away, (ServiceNotes, "note_access", nothing)),
+    (a_removal_during_an_outage, (ServiceNotes, "follow", nothing)),
+    (users_that_are_added_before_the_repair, (ServiceNotes, "amend_access", nothing)),
+    (protected_topics, (ServiceNotes, "note_protected", nothing)),
     (the_ids, (BrokerList, "_earlier_ids", nothing)),
     (
         a_default_that_was_raised,
@@ -304,6 +405,8 @@ MUTANTS = [
 OTHERS = [
     an_upgrade_after_a_trim,
     lost_users,
+    a_first_user_needs_the_bucket,
+    users_without_a_note,
     an_open_service_without_notes,
     a_damaged_note,
     a_default_without_notes,

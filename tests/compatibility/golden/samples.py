@@ -82,9 +82,10 @@ from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
 from woodpecker.streaming.codec.needs import encode_needs
 from woodpecker.streaming.codec.origins import encode_origin
+from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import LoginHold, Rules
 from woodpecker.streaming.core.backup.history import Fork
-from woodpecker.streaming.core.backup.notes import SettingsNote
+from woodpecker.streaming.core.backup.notes import AccessNote, SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers, TopicDefaults
 from woodpecker.streaming.core.splits.needs import Needs
@@ -557,6 +558,10 @@ SNAPSHOTS = (
     Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
 )
 
+ACCESS_NOTE = AccessNote(
+    permits=("0123456789abcdef",),
+    denials=(Acl(Resource.TOPIC, "cards", True, "ann", Operation.READ, True, "192.0.2.1"),),
+)
 SETTINGS = SettingsNote(
     kafka=KafkaBrokers(cluster="c" * 32, brokers=(KafkaBroker(number=2, node="n", addresses=()),)),
     defaults=TopicDefaults(retention_ms=86_400_000),
@@ -606,6 +611,11 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
+    Golden(
+        file="stream-access-note.v1.json",
+        make=lambda: stream_records.encode(ACCESS_NOTE, nonce="0" * 32),
+        value=ACCESS_NOTE,
+    ),
     # These two are new in 0.5.0, and commit 26e60957 wrote them.
     Golden(
         file="stream-settings.v1.json",

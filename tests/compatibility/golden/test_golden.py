@@ -38,7 +38,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
-from woodpecker.streaming.core.backup.notes import SettingsNote
+from woodpecker.streaming.core.backup.notes import AccessNote, SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.records import (
@@ -94,6 +94,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-origin.v1.json": decode_origin,
     "stream-stamp.v1.json": partial(stream_records.decode, type_=StampRecord, where="golden"),
     "stream-settings.v1.json": partial(stream_records.decode, type_=SettingsNote, where="golden"),
+    "stream-access-note.v1.json": partial(stream_records.decode, type_=AccessNote, where="golden"),
     "stream-access-held.v1.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "journal.v1": read_journal,
     "page.v1.json": records.decode_page,

@@ -29,12 +29,10 @@ def test_a_dead_coordinator_causes_a_warning_and_does_not_block_the_upgrade(tmp_
     assert cli.ok("cluster", "upgrade") == done.stdout_bytes, "nobody is asked a second time"
 
 
-def test_an_upgrade_fails_and_a_first_user_is_warned_while_notes_are_refused(tmp_path, caplog):
+def test_an_upgrade_fails_while_notes_are_refused(tmp_path):
     cli = Cli(f"file://{tmp_path}/store")
     cli.ok("log", "create", "a")
     (obstacle := tmp_path / "store/objects/stamps").touch()
-    added = cli("user", "add", "ann")
-    assert added.exit_code == 0 and "is pending" in added.stderr + caplog.text
     done = cli("cluster", "upgrade")
     assert done.exit_code and f"level {LEVEL}" in done.stdout and "command again" in done.stderr
     obstacle.unlink()

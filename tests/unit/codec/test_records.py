@@ -34,7 +34,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
-from woodpecker.streaming.core.backup.notes import SettingsNote
+from woodpecker.streaming.core.backup.notes import AccessNote, SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     BroadcastExpiry,
@@ -68,6 +68,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "fork": forks.decode_fork,
     "origin": origins.decode_origin,
     "ssettings": partial(stream_records.decode, type_=SettingsNote, where="record"),
+    "saccessnote": partial(stream_records.decode, type_=AccessNote, where="record"),
     "sstamp": partial(stream_records.decode, type_=StampRecord, where="record"),
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "pchannel": partial(stream_records.decode, type_=PchannelRecord, where="record"),

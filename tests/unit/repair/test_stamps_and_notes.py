@@ -1,9 +1,12 @@
 """What the stamps and notes in the bucket say about old metadata [C451, C457, C600-C603]."""
 
 from dataclasses import replace
+from hashlib import sha256
 
 import pytest
 
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import LoginHold, Rules
 from woodpecker.streaming.core.backup import notes, stamps
 from woodpecker.streaming.core.backup.notes import DEMANDED, OPEN, Logins, SettingsNote
@@ -74,6 +77,34 @@ def test_rules_admit_no_stranger_whom_the_service_may_have_refused(
 ):
     assert notes.safe_rules(rules, known, is_old=False) == if_current
     assert notes.safe_rules(rules, known, is_old=True) == if_old
+
+
+def test_the_digests_in_a_note_of_access_are_a_stored_format():
+    rules = users.with_user(Rules(), "ann", certificate="a", grants=[users.make_grant("read", "t")])
+    rules = users.with_acls(rules, [Acl(Resource.TOPIC, "t", True, "ann", Operation.READ)])
+    texts = (
+        "user\nann",
+        "certificate\nann\na",
+        "grant\nann\nread\nt",
+        "acl\nann\n*\nread\ntopic\nprefix\nt",
+        "secret\ns",
+    )
+    permits = notes.access_of(users.with_secret(rules, "s")).permits
+    assert set(permits) == {sha256(text.encode()).hexdigest()[:16] for text in texts}
+
+
+def test_only_a_change_that_allows_less_takes_access_away():
+    before = users.with_user(Rules(), "ann", certificate="old")
+    deny = Acl(Resource.TOPIC, "t", False, "ann", Operation.READ, is_deny=True)
+    assert not notes.takes_away(before, users.with_user(before, "bob"))
+    assert not notes.takes_away(users.with_acls(before, [deny]), before)
+    assert notes.takes_away(before, users.with_acls(before, [deny]))
+    assert notes.takes_away(before, users.with_user(before, "ann", certificate="new"))
+
+
+def test_the_removal_of_all_users_does_not_open_a_service():
+    before = replace(users.with_user(Rules(), "ann"), demands_secret=False)
+    assert notes.within(before, notes.AccessNote()) == Rules(demands_secret=True)
 
 
 def test_each_note_of_the_settings_follows_the_last_whatever_its_digest():

@@ -15,6 +15,7 @@ A streaming service with old metadata is repaired in three steps:
 3. ``service.py`` stores those records, and lets the members resume.
 
 What no log shows, members note in the bucket (``streaming/metadata/notes.py``): whether logins are
-demanded, Kafka's ids and the default retention. ``logins.py`` closes the service before step 2.
+demanded, which access is still valid, which topics are protected, Kafka's ids and the default
+retention. Before step 2, ``logins.py`` closes the service and takes removed access away again.
 ``service_evidence.py`` keeps a change that is under way from counting as damage.
 """

@@ -1,12 +1,15 @@
-"""Keeps a repaired service closed to clients without a login, unless it is known to have been open."""
+"""Keeps a repair from admitting strangers, or anybody whose access has been taken away."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from woodpecker.app.repair.report import Findings
 from woodpecker.client.environment import Environment
 from woodpecker.core.recovery_holds import RecoveryHold
-from woodpecker.streaming.core.access.grants import LoginHold
-from woodpecker.streaming.core.backup.notes import safe_rules
-from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.core.access.grants import LoginHold, Rules
+from woodpecker.streaming.core.backup.notes import safe_rules, within
+from woodpecker.streaming.metadata.access import KNOWN_MS, AccessRecords
 from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -29,6 +32,11 @@ CHANGES = {
     LoginHold.USERS_LOST: "the service demands logins again, but has no users",
     LoginHold.UNKNOWN: "the service demands logins, because nothing shows that it was open",
 }
+UNCONFIRMED = (
+    "the service stays stopped, because the bucket has no note of which users, keys, grants and "
+    "ACLs are still valid. Check `woodpecker user list` and `woodpecker acl list`, take away again "
+    "what you had taken away, and repeat the repair with --confirm-users"
+)
 
 
 def _access(env: Environment) -> AccessRecords:
@@ -42,12 +50,41 @@ async def plan_logins(env: Environment, *, is_old: bool) -> list[str]:
     known, _ = await notes_of(env).logins()
     before = await _access(env).load()
     after = safe_rules(before, known, is_old=is_old)
-    return [CHANGES[after.hold]] if after.hold and after != before else []
+    changes = [CHANGES[after.hold]] if after.hold and after != before else []
+    if is_old and (noted := await notes_of(env).access()) is not None:
+        changes += _withdrawals(before, within(before, noted))
+    return changes
+
+
+def _withdrawals(before: Rules, after: Rules) -> Iterator[str]:
+    for name, user in before.users.items():
+        if name not in after.users:
+            yield f"user {name} is removed again"
+        elif after.users[name] != user:
+            yield f"user {name} loses the credentials and grants that have been removed since"
+    for name, grants in before.groups.items():
+        if after.groups.get(name) != grants:
+            yield f"Group:{name} loses the grants that have been revoked since"
+    for acl in sorted(set(before.acls) ^ set(after.acls)):
+        yield f"an ACL is {'added' if acl.is_deny else 'removed'} again: {acl}"
+    if before.secrets and not after.secrets:
+        yield "the cluster's secret is renewed, because the stored one may have been replaced"
+
+
+async def check_users(env: Environment) -> Findings:
+    """Report a problem if old metadata may have access that nothing confirms [C1013]."""
+    rules = await _access(env).load()
+    is_known = not (rules.users or rules.groups) and all(one.is_deny for one in rules.acls)
+    return Findings(problems=[] if is_known or await notes_of(env).access() else [UNCONFIRMED])
 
 
 async def secure_logins(env: Environment) -> None:
-    """Demand logins where that is necessary [C601]. The service must have been stopped."""
-    await _access(env).make_safe()
+    """Demand logins [C601] and take access away [C1013]. The service must have been stopped."""
+    access = _access(env)
+    await access.make_safe()
+    if (noted := await notes_of(env).access()) is not None and await access.withdraw(noted):
+        # Running members must know that before they resume.
+        await env.runtime.sleep_ms(KNOWN_MS)
 
 
 async def login_holds(env: Environment) -> list[RecoveryHold]:

@@ -7,11 +7,11 @@ transactions are stored in the logs, and need no repair.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker.app.repair.logins import plan_logins, secure_logins
+from woodpecker.app.repair.logins import check_users, plan_logins, secure_logins
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service_evidence import examine_service
 from woodpecker.app.repair.service_survey import (
@@ -38,6 +38,7 @@ from woodpecker.streaming.core.backup.notes import keeping_age, with_ids
 from woodpecker.streaming.core.backup.repairing import recovered_counters
 from woodpecker.streaming.core.backup.stamps import stamps_in
 from woodpecker.streaming.core.channels.modes import is_restored
+from woodpecker.streaming.core.channels.protection import with_protection
 from woodpecker.streaming.core.channels.recovering import UNKNOWN_SOURCE
 from woodpecker.streaming.core.cluster.election import NOBODY
 from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
@@ -49,6 +50,7 @@ from woodpecker.streaming.core.records import (
     Counters,
     Features,
     Life,
+    VchannelRecord,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
 from woodpecker.streaming.metadata.layout import change_layout
@@ -66,7 +68,7 @@ NEW_IDS = (
 )
 UNKNOWN = (
     "which recovered logs were one channel's own, and which topics followed the default retention",
-    "later settings of topics other than retention and compaction, such as their protection",
+    "later settings of topics other than retention and compaction, such as a limit on the size of messages",
     "whether a recovered channel with a name like orders:1 was a partition. It becomes one",
     "whether a later subscription was for partition 0 alone. It is extended to all partitions",
     "later broadcasts. Repeating one sends it again, and an unfinished one stays incomplete",
@@ -76,14 +78,22 @@ R = TypeVar("R")
 
 
 async def plan_service(
-    env: Environment, repaired: Collection[str], *, is_blocked: bool = False
+    env: Environment,
+    repaired: Collection[str],
+    *,
+    is_blocked: bool = False,
+    confirms_users: bool = False,
 ) -> Findings:
     """Describe the repair, and write nothing. The logs in ``repaired`` cannot be read yet.
 
     Args:
         is_blocked: some log cannot be repaired yet, which keeps the service stopped.
+        confirms_users: as for ``repair_service``.
     """
     findings = await _plan_service(env, repaired)
+    if RESUME in findings.changes and not (is_blocked or confirms_users):
+        findings.add(unconfirmed := await check_users(env))
+        is_blocked = bool(unconfirmed.problems)
     if is_blocked and RESUME in findings.changes:
         findings.changes = [*await plan_logins(env, is_old=True), STAYS_STOPPED]
     return findings
@@ -120,11 +130,14 @@ async def stop_service(
         await _stop(env)
 
 
-async def repair_service(env: Environment, *, accept_loss: bool = False) -> Findings:
+async def repair_service(
+    env: Environment, *, accept_loss: bool = False, confirms_users: bool = False
+) -> Findings:
     """Repair the service if it needs that. It stays stopped if problems remain.
 
     Args:
         accept_loss: resume it without the logs that cannot be read.
+        confirms_users: resume it with the stored users, if the bucket has no note of them.
     Raises: Unavailable, OutcomeUnknown, Conflict: repeat the repair.
     """
     stamps = stamps_of(env)
@@ -136,13 +149,16 @@ async def repair_service(env: Environment, *, accept_loss: bool = False) -> Find
     if survey.problems and not accept_loss:
         advice = "the service stays stopped. With --accept-loss, it resumes without those logs"
         return Findings(problems=[*survey.problems, advice])
+    if not confirms_users and (unconfirmed := await check_users(env)).problems:
+        return unconfirmed
     records = StreamRecords(env.catalog.store, env.runtime)
     term = await _fence(env, records, survey)
     await _store_logs(env, records, survey, term)
+    protected = await notes_of(env).protected()
     # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
     # not know what a lost record has added to it.
     channels = {
-        name: replace(keeping_age(one, survey.defaults), epoch=0)
+        name: replace(keeping_age(_protected(one, protected), survey.defaults), epoch=0)
         for name, one in (survey.before | survey.channels).items()
     }
 
@@ -157,6 +173,13 @@ async def repair_service(env: Environment, *, accept_loss: bool = False) -> Find
     notes = notes_of(env)
     await notes.if_possible(notes.update())
     return findings
+
+
+def _protected(topic: VchannelRecord, noted: Container[int]) -> VchannelRecord:
+    """Return the record with the protection that the bucket has noted [C1014]."""
+    if topic.vcid not in noted or topic.state is not Life.ACTIVE:
+        return topic
+    return replace(topic, attributes=with_protection(topic.attributes))
 
 
 async def _store_settings(records: StreamRecords, survey: Survey) -> list[str]:

@@ -44,10 +44,7 @@ from woodpecker.runtime.retry import with_retries
 
 TRIES = 4
 UNKNOWN = (
-    (
-        "later changes of users, grants and quotas. Removed users, keys and grants may be back, and new "
-        "ones are gone, so check them before clients connect"
-    ),
+    "later users, keys, grants and quotas. They are gone, so add them again",
     "options that version 0.4.0 or older changed, or that were changed while the bucket was down",
     "later positions of cursors. Readers may repeat entries, and new cursors are gone",
     "unsealed entries in another machine's buffer",
@@ -64,6 +61,7 @@ class RepairPlan:
     accept_loss: bool
     adopts: bool = False
     journals: int | None = None
+    confirms_users: bool = False
 
 
 async def plan_repair(
@@ -72,12 +70,14 @@ async def plan_repair(
     accept_loss: bool = False,
     new_metadata: bool = False,
     journals: int | None = None,
+    confirms_users: bool = False,
 ) -> RepairPlan:
     """Compare the metadata with the data, without writing anything.
 
     Args:
         new_metadata: adopt this metadata even if the store has used another [C583].
         journals: how many journals the store had, which older versions did not note [C630].
+        confirms_users: the stored users are valid, where the bucket has no note of that [C1013].
     """
     if not env.has_rights:
         raise InvalidRequest(f"a repair needs credentials for {env.url}")
@@ -94,7 +94,11 @@ async def plan_repair(
         findings.add(await relist_snapshots(env, manifest, dry_run=True))
     findings.add(await relist_for_channels(env, current, dry_run=True))
     try:
-        findings.add(await plan_service(env, names, is_blocked=bool(findings.problems)))
+        findings.add(
+            await plan_service(
+                env, names, is_blocked=bool(findings.problems), confirms_users=confirms_users
+            )
+        )
     except StaleMetadata:
         # Logs without a name may be the service's, which shows only once they are repaired.
         if not logs:
@@ -112,6 +116,7 @@ async def plan_repair(
         accept_loss=accept_loss,
         adopts=adopts,
         journals=journals,
+        confirms_users=confirms_users,
     )
 
 
@@ -142,7 +147,11 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
             await confirm_journals(env)
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
-        findings.add(await repair_service(env, accept_loss=plan.accept_loss))
+        findings.add(
+            await repair_service(
+                env, accept_loss=plan.accept_loss, confirms_users=plan.confirms_users
+            )
+        )
         findings.add(await relist_for_channels(env, await all_manifests(env), dry_run=False))
     # LogStore nodes need the marker to start, so it is also written if something is left to do.
     if plan.adopts:

@@ -49,6 +49,13 @@ def repair(
             help="How many journals the store had, if an older version did not note them.",
         ),
     ] = None,
+    confirm_users: Annotated[
+        bool,
+        typer.Option(
+            "--confirm-users",
+            help="Keep the listed users and ACLs, if an older version did not note the valid ones.",
+        ),
+    ] = False,
     resume_retention: Annotated[
         list[str] | None,
         typer.Option(
@@ -67,7 +74,7 @@ def repair(
     if not dry_run:
         session.writable()
     if resume_retention:
-        if dry_run or accept_loss or new_metadata or journals is not None:
+        if dry_run or accept_loss or new_metadata or confirm_users or journals is not None:
             raise InvalidRequest(
                 "--resume-retention repairs nothing: give it without the other flags. "
                 "`woodpecker status` shows what it would resume"
@@ -81,6 +88,7 @@ def repair(
             accept_loss=accept_loss,
             new_metadata=new_metadata,
             journals=journals,
+            confirms_users=confirm_users,
         )
 
 
@@ -92,6 +100,7 @@ def _repair(
     accept_loss: bool,
     new_metadata: bool,
     journals: int | None,
+    confirms_users: bool,
 ) -> None:
     from woodpecker.app.client import allowing_lost_metadata
     from woodpecker.app.repair.store import apply_repair, plan_repair
@@ -104,6 +113,7 @@ def _repair(
                 accept_loss=accept_loss,
                 new_metadata=new_metadata,
                 journals=journals,
+                confirms_users=confirms_users,
             ),
             reads=bool(session.config["read_only"]),
         )

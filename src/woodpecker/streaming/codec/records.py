@@ -21,7 +21,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
-from woodpecker.streaming.core.backup.notes import SettingsNote
+from woodpecker.streaming.core.backup.notes import AccessNote, SettingsNote
 from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     BroadcastExpiry,
@@ -77,6 +77,7 @@ _KINDS: dict[type[object], str] = {
     CutRecord: "scut",
     StampRecord: "sstamp",
     SettingsNote: "ssettings",
+    AccessNote: "saccessnote",
     RestoreRecord: "srestore",
     RestoredLog: "restoredlog",
 }

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import TypeVar
 
 from woodpecker.core.store_errors import StoreRefused
-from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_waves, together
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -39,8 +39,8 @@ from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.default_retention import following, without_mark
 from woodpecker.streaming.core.channels.inheritance import needs_cover
 from woodpecker.streaming.core.channels.modes import mode_of, with_mark
-from woodpecker.streaming.core.channels.protection import check_deletable
-from woodpecker.streaming.core.channels.topic_attributes import needs_repair, repaired
+from woodpecker.streaming.core.channels.protection import PROTECTED, check_deletable, is_protected
+from woodpecker.streaming.core.channels.topic_attributes import PREFIX, needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.features import PARTIAL_RESTORES, needs_level
 from woodpecker.streaming.core.mirror.source import begins_mirrored
@@ -50,6 +50,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
     AppendControl,
@@ -111,6 +112,8 @@ class ChannelManager:
         self._records = context.records
         self._runtime = context.runtime
         self._stamps = context.stamps
+        self._notes = ServiceNotes(context.records, context.stamps, context.runtime)
+        self._unnoted: set[str] = set()  # topics whose protection may lack its note
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
@@ -219,6 +222,8 @@ class ChannelManager:
         made = await self._made(request)
         if request.exist_ok or made.request == request.request:
             await self._await_cover(made)
+            if is_protected(request.attributes) and is_protected(made.attributes):
+                await self._note_protection(made)
             return self._described(made)
         raise _refused(
             ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
@@ -318,6 +323,8 @@ class ChannelManager:
             raise given_up(request.name)
         if needs_cover(made):
             await self._repair([made.name], 0)
+        if is_protected(made.attributes):
+            await self._note_protection(made)
         return self._described(made)
 
     async def _check_restore_level(self) -> None:
@@ -395,9 +402,35 @@ class ChannelManager:
         """
         await self._check_level()
         request = await self.defaults.allowed_by_level(request)
-        return self._described(
-            await self._changes.apply(await allowed_by_level(self._records, request))
-        )
+        changed = await self._changes.apply(await allowed_by_level(self._records, request))
+        if PREFIX + PROTECTED in (*dict(request.attributes), *request.without):
+            await self._note_protection(changed)
+        return self._described(changed)
+
+    async def _note_protection(self, topic: VchannelRecord) -> None:
+        """Tell a later repair whether a topic is protected [C1014]. Raises: OutcomeUnknown."""
+        notes = self._notes
+        if not is_protected(topic.attributes):
+            await notes.if_possible(notes.forget_protected(topic.vcid))
+            # Another request may have protected it again meanwhile.
+            self._unnoted.add(topic.name)
+            return
+        self._unnoted.add(topic.name)
+        try:
+            await notes.require(notes.note_protected([topic.vcid]))
+        except Unavailable as error:
+            raise OutcomeUnknown(f"channel {topic.name!r} is protected, but {error}") from error
+
+    async def _note_protections(self) -> None:
+        """Write the notes that an outage, a restore or an older version has left out."""
+        names, self._unnoted = self._unnoted, set()
+        found = filter(None, map(self.catalog.channels.get, names))
+        try:
+            if vcids := {one.vcid for one in found if is_protected(one.attributes)}:
+                await self._notes.note_protected(vcids - await self._notes.protected())
+        except WoodpeckerError:
+            self._unnoted |= names
+            raise
 
     async def scope(self, request: ScopeSubscription) -> Channel:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
@@ -529,6 +562,8 @@ class ChannelManager:
                 self._jobs.start("maintain the catalog", self.catalog.maintain())
                 if not self.defaults.is_loaded:
                     self._jobs.start("load the default retention", self.defaults.load())
+                if self._unnoted:
+                    self._jobs.start("note the protected channels", self._note_protections())
                 await self._repair(list(self._changes.to_repair), 0)
                 # An operation that has only just begun is still being finished by its caller.
                 waiting = list(self._unfinished)
@@ -556,6 +591,8 @@ class ChannelManager:
         for record in channels.values():
             if record.state is not Life.ACTIVE:
                 self._unfinished[record.name] = None
+            if is_protected(record.attributes):
+                self._unnoted.add(record.name)
             has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
             is_unfinished = record.is_policy_unsettled or record.growing_to or needs_cover(record)
             if has_wrong_age or is_unfinished:

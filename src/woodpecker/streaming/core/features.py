@@ -85,6 +85,8 @@ JOURNAL_PROOFS = 10
 GROWTH_CUTS = 11
 # An older leader would count the id of a dead letter towards the limits for properties.
 IDS_IN_LETTERS = 11
+# An older member would take access away without noting that [C1012].
+ACCESS_NOTES = 11
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -9,13 +9,21 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from woodpecker.core.passes import KEY_BYTES, SALT_BYTES, key_text
-from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
+from woodpecker.core.staleness import StaleMetadata
+from woodpecker.errors import InvalidRequest, NotFound, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
-from woodpecker.streaming.core.backup.notes import Logins, logins_of, safe_rules
+from woodpecker.streaming.core.backup.notes import (
+    AccessNote,
+    Logins,
+    logins_of,
+    safe_rules,
+    takes_away,
+    within,
+)
 from woodpecker.streaming.core.features import (
     ACLS_AND_PASSWORDS,
     GROUPS_AND_ISSUERS,
@@ -24,7 +32,7 @@ from woodpecker.streaming.core.features import (
     needs_level,
 )
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.notes import MAY_OPEN, ServiceNotes
+from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
@@ -65,14 +73,54 @@ class AccessRecords:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level [C187] [C314] [C333].
+            higher feature level [C187] [C314] [C333]. Unavailable: the bucket has not noted a first
+            demand for logins [C1011]. OutcomeUnknown: it has not noted a loss of access [C1012].
         """
-        rules = await self._store(decide)
-        if (notes := self._notes) is not None:
-            notes.remember(rules)
-            await notes.if_possible(notes.note_demand(), MAY_OPEN)
-            await notes.stamps.stamp_if_possible()
-        return rules
+        before, after = await self._store(decide)
+        if (notes := self._notes) is None:
+            return after
+        notes.remember(after)
+
+        async def note() -> None:
+            try:
+                await notes.stamps.stamp()
+                if is_removal or logins_of(after) is Logins.DEMANDED:
+                    await notes.note_access()
+            except StaleMetadata as error:
+                _log.warning("the change is stored, but %s", error)
+                await notes.amend_access(before, after)
+            except BaseException:
+                notes.stamps.owe()
+                raise
+
+        if not (is_removal := takes_away(before, after)):
+            await notes.if_possible(note())
+            return after
+        try:
+            await notes.require(note())
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"the change is in effect, but {error}, so a loss of the metadata could undo it. A "
+                "running member notes it when the bucket answers, and so does `woodpecker cluster upgrade`"
+            ) from error
+        return after
+
+    async def withdraw(self, noted: AccessNote) -> bool:
+        """Take from old rules what has been taken away since [C1013], and return if there was any."""
+        secret = self._new_secret()
+        before = kept = Rules()
+
+        def decide(found: Rules | None) -> Rules:
+            nonlocal before, kept
+            if found is not None and found.secrets == (secret,):
+                return found
+            kept = within(before := found or Rules(), noted)
+            return kept if kept.secrets else users.with_secret(kept, secret)
+
+        after = (await self._records.change(ACCESS, decide)).record
+        if self._notes is not None and after != kept:
+            await self._notes.amend_access(kept, after)
+        return after != before
 
     async def make_safe(self) -> Rules:
         """Store the demand for logins [C601] and the secret that the rules lack, if any.
@@ -106,15 +154,21 @@ class AccessRecords:
         await self._notes.update()
         await self.wait_until_known()
 
-    async def _store(self, decide: Callable[[Rules], Rules]) -> Rules:
-        after = Rules()
+    async def _store(self, decide: Callable[[Rules], Rules]) -> tuple[Rules, Rules]:
+        """Return the rules before and after the change."""
+        before = after = Rules()
+        replaced: Rules | None = None
 
-        def decided(before: Rules | None) -> Rules:
-            nonlocal after
-            after = decide(before or Rules())
+        def decided(found: Rules | None) -> Rules:
+            nonlocal before, after
+            before = found or Rules()
+            after = decide(before)
             return after
 
-        async def check_level(_version: str | None) -> None:
+        async def prepare(_version: str | None) -> None:
+            # After a lost reply, the last decision sees the change itself.
+            nonlocal replaced
+            replaced = before
             if after.has_acls_or_passwords and await find_level(self._records) < ACLS_AND_PASSWORDS:
                 raise InvalidRequest(NEEDS_UPGRADE)
             if after.has_read_quotas and await find_level(self._records) < READ_QUOTAS:
@@ -124,13 +178,25 @@ class AccessRecords:
             if after.has_groups_or_issuers and await find_level(self._records) < GROUPS_AND_ISSUERS:
                 what = "a rule for a group, or for a user of a named issuer,"
                 raise InvalidRequest(needs_level(what, GROUPS_AND_ISSUERS))
+            if logins_of(after) is Logins.DEMANDED and logins_of(before) is not Logins.DEMANDED:
+                await self._announce_demand()
 
         async with self._applying:
-            stored = await self._records.change(ACCESS, decided, before_write=check_level)
+            stored = await self._records.change(ACCESS, decided, before_write=prepare)
             self._seen = Seen(record=stored.record, version=stored.version)
             if not self._is_laxer(stored.record):
                 self._apply(stored.record)
-        return stored.record
+        return replaced or stored.record, stored.record
+
+    async def _announce_demand(self) -> None:
+        if (notes := self._notes) is not None:
+            try:
+                await notes.require(notes.announce_demand())
+            except Unavailable as error:
+                raise Unavailable(
+                    f"nothing was changed: the service would begin to demand logins, but {error}, so "
+                    "a repair could open it again. Repeat this when the bucket takes writes"
+                ) from error
 
     async def set_password(self, name: str, text: str) -> Rules:
         """Create the user if needed, and give them this password. Raises: as ``change``."""

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 
 from woodpecker.client.environment import Environment
 from woodpecker.codec.records import digest_of
 from woodpecker.core.costs import is_billed
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Conflict, Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.observability.levels import Level
 from woodpecker.observability.visible import log_visibly
+from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import in_pool
 from woodpecker.storage.creating import ensure_object
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup import notes
-from woodpecker.streaming.core.backup.notes import Logins, SettingsNote
-from woodpecker.streaming.core.features import STAMPS
+from woodpecker.streaming.core.backup.notes import AccessNote, Logins, SettingsNote
+from woodpecker.streaming.core.features import ACCESS_NOTES, STAMPS
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.stamps import (
@@ -33,7 +36,8 @@ from woodpecker.streaming.metadata.stamps import (
 from woodpecker.streaming.metadata.store import StreamRecords
 
 NOT_KNOWN = "a repair would not know of this change"
-MAY_OPEN = "a loss of the metadata could bring the service back open to everybody"
+REQUIRED_S = 10.0  # the longest wait for a note without which a change is not confirmed
+NOTES_AT_ONCE = 16
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -51,6 +55,7 @@ class ServiceNotes:
         self._records = records
         self._runtime = runtime
         self._is_demand_noted = False
+        self._rules: Rules | None = None
         self._due = asyncio.Event()
         self._pending = 0
         self._level: Level | None = None
@@ -82,6 +87,33 @@ class ServiceNotes:
             _log.warning("a damaged note is ignored, and members write it again: %s", error)
             return None
 
+    async def access(self) -> AccessNote | None:
+        """Return what is still allowed, or None unless there are notes and all can be read."""
+        return (await self._find_access())[1]
+
+    async def _find_access(self) -> tuple[list[str], AccessNote | None]:
+        async def attempt() -> tuple[list[str], AccessNote | None]:
+            await self.stamps.find_problem()
+            found = await self._read_access(notes.access_in(self.stamps.keys))
+            whole = [one for one in found.values() if one is not None]
+            return list(found), notes.strictest(whole) if 0 < len(whole) == len(found) else None
+
+        return await with_retries(self._runtime, attempt, NotFound, tries=TRIES)
+
+    async def _read_access(self, keys: list[str]) -> dict[str, AccessNote | None]:
+        async def read(key: str) -> AccessNote | None:
+            data, _ = await self.stamps.objects.get(key)
+            with suppress(Corrupt):
+                return codec.decode(bytes(data), AccessNote, where=key)
+            return None
+
+        return dict(zip(keys, await in_pool(read, keys, NOTES_AT_ONCE), strict=True))
+
+    async def protected(self) -> set[int]:
+        """Return the vcids of the topics that are noted as protected."""
+        pages = self.stamps.objects.list(notes.PROTECTED)
+        return notes.protected_in([one.key async for page in pages for one in page])
+
     # --- writing ---
 
     def remember(self, rules: Rules) -> None:
@@ -89,6 +121,47 @@ class ServiceNotes:
         if not self.has_seen_demand and notes.logins_of(rules) is Logins.DEMANDED:
             self.has_seen_demand = True
             self._due.set()
+        # The process that has changed them may have failed to note that.
+        if rules is not self._rules and self.has_seen_demand:
+            self._due.set()
+        self._rules = rules
+
+    async def announce_demand(self) -> None:
+        """Note a demand for logins that is about to be stored [C1011]."""
+        await self._create(notes.DEMANDED)
+
+    async def note_access(self) -> None:
+        """Write a new note of what the stored rules allow [C1012]. Raises: StaleMetadata."""
+        await self.stamps.require_current()
+        keys = notes.access_in(self.stamps.keys)
+        if await find_level(self._records) >= ACCESS_NOTES:
+            rules = (await self._records.load(codec.ACCESS)).record or Rules()
+            await self.stamps.require_current()
+            await self._replace_access(keys, notes.access_of(rules))
+
+    async def amend_access(self, before: Rules, after: Rules) -> None:
+        """Note a change of old metadata, so that the repair does not undo it."""
+        keys, noted = await self._find_access()
+        if noted is not None and (wanted := notes.amended(noted, before, after)) != noted:
+            await self._replace_access(keys, wanted)
+
+    async def _replace_access(self, keys: list[str], wanted: AccessNote) -> None:
+        await self._create(
+            notes.ACCESS + self._runtime.token(), codec.encode(wanted, nonce="0" * 32)
+        )
+        if keys:
+            # An outdated note only makes a repair stricter, and members delete it later.
+            with suppress(WoodpeckerError):
+                await self.stamps.objects.delete(keys)
+
+    async def note_protected(self, vcids: Iterable[int]) -> None:
+        """Note that these topics are protected [C1014]."""
+        keys = [f"{notes.PROTECTED}{vcid}" for vcid in vcids]
+        await in_pool(self._create, keys, NOTES_AT_ONCE)
+
+    async def forget_protected(self, vcid: int) -> None:
+        """Delete the note that a topic is protected."""
+        await self.stamps.objects.delete([f"{notes.PROTECTED}{vcid}"])
 
     async def note_demand(self) -> None:
         """Note the demand for logins that this process has seen, if any [C600]."""
@@ -113,6 +186,8 @@ class ServiceNotes:
             keys = self.stamps.keys
             await self._note_logins(keys)
             with suppress(NotFound, Conflict):
+                if await self._update_access(notes.access_in(keys)):
+                    continue
                 if await self._note_settings(notes.settings_in(keys)):
                     continue
                 if not notes.are_current(keys):
@@ -130,6 +205,22 @@ class ServiceNotes:
             await self.note_demand()
         elif rules.is_open and notes.OPEN not in keys and await find_level(self._records) >= STAMPS:
             await self._create(notes.OPEN)
+
+    async def _update_access(self, keys: list[str]) -> bool:
+        """Return whether the notes of access had to be changed [C1012]."""
+        if not (keys or self.has_seen_demand or notes.DEMANDED in self.stamps.keys):
+            return False
+        wanted = notes.access_of((await self._records.load(codec.ACCESS)).record or Rules())
+        found = await self._read_access(keys)
+        outdated = [key for key, one in found.items() if one != wanted]
+        if (keys and not outdated) or await find_level(self._records) < ACCESS_NOTES:
+            return False
+        await self.stamps.require_current()
+        if len(outdated) == len(keys):
+            await self._replace_access(keys, wanted)
+        else:
+            await self.stamps.objects.delete(outdated)
+        return True
 
     async def _note_settings(self, keys: list[str]) -> bool:
         """Return whether a new note was necessary [C602]."""
@@ -157,7 +248,7 @@ class ServiceNotes:
     def _contended(self) -> Unavailable:
         return Unavailable(f"the notes in {self.stamps.objects.url} keep changing: try again")
 
-    async def if_possible(self, writing: Awaitable[None], risk: str = NOT_KNOWN) -> None:
+    async def if_possible(self, writing: Awaitable[None]) -> None:
         """Wait briefly for a note whose change must also work without the bucket."""
         try:
             async with asyncio.timeout(PATIENCE_S):
@@ -169,9 +260,24 @@ class ServiceNotes:
                 _log,
                 logging.WARNING,
                 f"the change is stored, but its note in {self.stamps.objects.url} is pending. Until "
-                f"a member or `woodpecker cluster upgrade` has written it, {risk}: "
+                f"a member or `woodpecker cluster upgrade` has written it, {NOT_KNOWN}: "
                 f"{str(error) or 'the store is slow'}",
             )
+
+    async def require(self, writing: Awaitable[None]) -> None:
+        """Wait for a note without which a change is not confirmed.
+
+        Raises: StaleMetadata. Unavailable: for any other failure.
+        """
+        try:
+            async with asyncio.timeout(REQUIRED_S):
+                await writing
+        except StaleMetadata:
+            raise
+        except (WoodpeckerError, TimeoutError) as error:
+            self._due.set()
+            reason = str(error) or "the store does not answer"
+            raise Unavailable(f"{self.stamps.objects.url} has not noted it ({reason})") from error
 
     def _count_pending(self) -> int:
         return self._pending

@@ -164,12 +164,15 @@ class Stamps:
             async with asyncio.timeout(PATIENCE_S):
                 await self.stamp()
         except (WoodpeckerError, TimeoutError) as error:
-            # A member stores the stamp once the bucket takes it.
-            self._owed = self._remembered and Stamp(*self._remembered)
+            self.owe()
             _log.warning(
                 "the change is stored, but a restore of older metadata could undo it unnoticed: %s",
                 str(error) or "the store is slow",
             )
+
+    def owe(self) -> None:
+        """Have a member store a stamp that has failed, once the bucket takes it."""
+        self._owed = self._remembered and Stamp(*self._remembered)
 
     async def confirm_notes(self, checked: StampRecord) -> None:
         """Mark the notes as up to date, as of a record from before their update [C600].

@@ -9,17 +9,26 @@
   metadata that has passed a check of the stamps. A repair brings them back.
 - [C603] A repair removes a default retention that no current note confirms. A topic whose age
   differs from the resulting default keeps its age, and no longer follows the default.
+- [C1011] The first demand for logins is noted before it is stored, and refused if that fails.
+- [C1012] A change that takes access away is confirmed only once a note says what is still allowed.
+  A note is deleted only by a process that has listed it before it read the rules for its own.
+- [C1013] A repair keeps only the access that all those notes allow. Without a note, it leaves a
+  service with users stopped until the operator has confirmed them.
+- [C1014] A topic's protection is confirmed only once it is noted, and a repair brings it back.
 """
 
 from __future__ import annotations
 
+import hashlib
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from enum import Enum, auto
+from typing import TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.access.grants import LoginHold, Rules
+from woodpecker.streaming.core.access.acls import Acl
+from woodpecker.streaming.core.access.grants import Grant, LoginHold, Rules, User
 from woodpecker.streaming.core.backup.stamps import PREFIX, keeps_notes, stamps_in
 from woodpecker.streaming.core.channels.default_retention import FOREVER, is_outdated, without_mark
 from woodpecker.streaming.core.records import KafkaBrokers, TopicDefaults, VchannelRecord
@@ -27,7 +36,12 @@ from woodpecker.streaming.core.splits.layout import Split
 
 # The notes lie among the stamps, so that one listing finds both.
 DEMANDED, OPEN = f"{PREFIX}note-logins-demanded", f"{PREFIX}note-logins-open"
+ACCESS = f"{PREFIX}note-access-"
+# There can be many of these, so they lie apart.
+PROTECTED = "protected/"
 _SETTINGS = re.compile(rf"{PREFIX}note-settings-[0-9]{{20}}-[0-9a-f]{{32}}")
+
+T = TypeVar("T")
 
 
 class Logins(Enum):
@@ -48,6 +62,18 @@ class SettingsNote:
     kafka: KafkaBrokers | None = None
     defaults: TopicDefaults | None = None
     splits: tuple[Split, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AccessNote:
+    """What the rules allow and deny. It holds nothing with which anybody could log in.
+
+    Attributes:
+        permits: a digest of each user, credential, grant, secret, and ACL that allows something.
+    """
+
+    permits: tuple[str, ...] = ()
+    denials: tuple[Acl, ...] = ()
 
 
 def are_current(keys: Iterable[str]) -> bool:
@@ -77,6 +103,100 @@ def safe_rules(rules: Rules, known: Logins, *, is_old: bool) -> Rules:
     if known is Logins.UNKNOWN and is_old and rules.is_open:
         return replace(rules, demands_secret=True, hold=LoginHold.UNKNOWN)
     return rules
+
+
+def access_in(keys: Iterable[str]) -> list[str]:
+    """Return the keys of the notes of access."""
+    return sorted(key for key in keys if key.startswith(ACCESS))
+
+
+def access_of(rules: Rules) -> AccessNote:
+    """Return the note that describes these rules."""
+    permits: set[str] = set()
+
+    def collect(permit: str) -> bool:
+        permits.add(permit)
+        return True
+
+    _filtered(rules, collect)
+    return _note(permits, (acl for acl in rules.acls if acl.is_deny))
+
+
+def takes_away(before: Rules, after: Rules) -> bool:
+    """Return whether going back to ``before`` would allow anything that ``after`` does not."""
+    old, new = access_of(before), access_of(after)
+    return strictest([old, new]) != strictest([old])
+
+
+def strictest(notes: Sequence[AccessNote]) -> AccessNote:
+    """Return what all notes allow, and what any denies. At least one is not outdated [C1012]."""
+    permits = set(notes[0].permits).intersection(*(one.permits for one in notes))
+    return _note(permits, (acl for one in notes for acl in one.denials))
+
+
+def amended(noted: AccessNote, before: Rules, after: Rules) -> AccessNote:
+    """Apply a change of old rules to a note, which knows more than they do."""
+    old, new = access_of(before), access_of(after)
+    permits = _patched(noted.permits, old.permits, new.permits)
+    return _note(permits, _patched(noted.denials, old.denials, new.denials))
+
+
+def within(rules: Rules, noted: AccessNote) -> Rules:
+    """Return old rules without the access that has been taken away since [C1013]."""
+    kept = _filtered(rules, frozenset(noted.permits).__contains__)
+    if not set(noted.denials) <= set(kept.acls):
+        kept = replace(kept, acls=tuple(sorted({*kept.acls, *noted.denials})))
+    return kept if rules.is_open or not kept.is_open else replace(kept, demands_secret=True)
+
+
+def _patched(found: Iterable[T], old: Iterable[T], new: Iterable[T]) -> set[T]:
+    return (set(found) - (set(old) - set(new))) | (set(new) - set(old))
+
+
+def _note(permits: Iterable[str], denials: Iterable[Acl]) -> AccessNote:
+    return AccessNote(permits=tuple(sorted(permits)), denials=tuple(sorted(set(denials))))
+
+
+def _filtered(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
+    """Return the rules with only the valid permits. What goes into a digest is a stored format."""
+
+    def has(*parts: str) -> bool:
+        return is_valid(hashlib.sha256("\n".join(parts).encode()).hexdigest()[:16])
+
+    def granted(kind: str, name: str, grants: Iterable[Grant]) -> tuple[Grant, ...]:
+        return tuple(one for one in grants if has(kind, name, one.right, one.names))
+
+    def allows(acl: Acl) -> bool:
+        kind = "prefix" if acl.is_prefix else "literal"
+        return has("acl", acl.user, acl.host, acl.operation, acl.resource, kind, acl.name)
+
+    def limited(user: User) -> User:
+        name, certificate = user.name, user.certificate
+        return replace(
+            user,
+            keys=tuple(one for one in user.keys if has("key", name, one.sha256.stored.hex())),
+            passwords=tuple(
+                one for one in user.passwords if has("password", name, one.key.stored.hex())
+            ),
+            certificate=certificate
+            if certificate and has("certificate", name, certificate)
+            else "",
+            grants=granted("grant", name, user.grants),
+        )
+
+    groups = {name: granted("group", name, held) for name, held in rules.groups.items()}
+    return replace(
+        rules,
+        users={name: limited(user) for name, user in rules.users.items() if has("user", name)},
+        groups={name: held for name, held in groups.items() if held},
+        acls=tuple(acl for acl in rules.acls if acl.is_deny or allows(acl)),
+        secrets=tuple(one for one in rules.secrets if has("secret", one)),
+    )
+
+
+def protected_in(keys: Iterable[str]) -> set[int]:
+    """Return the vcids of the topics whose protection is noted."""
+    return {int(name) for key in keys if (name := key.removeprefix(PROTECTED)).isdecimal()}
 
 
 def settings_in(keys: Iterable[str]) -> list[str]:

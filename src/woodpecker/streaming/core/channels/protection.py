@@ -38,6 +38,12 @@ def activated(given: Attributes, level: int) -> Attributes:
     return tuple((dict(given) | {ACTIVE_PREFIX + PROTECTED: value}).items())
 
 
+def with_protection(attributes: Attributes) -> Attributes:
+    """Return the attributes of a channel that is protected."""
+    marks = dict.fromkeys((PREFIX + PROTECTED, ACTIVE_PREFIX + PROTECTED), "true")
+    return attributes if is_protected(attributes) else tuple((dict(attributes) | marks).items())
+
+
 def check_deletable(name: str, attributes: Attributes) -> None:
     """Raise Refused (INVALID) if the channel is protected."""
     if is_protected(attributes):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.testing.internal.stream_model.access_notes import ACCESS_NOTES
 from woodpecker.testing.internal.stream_model.archive.cases import ARCHIVE
 from woodpecker.testing.internal.stream_model.archive.join_cases import JOINS
 from woodpecker.testing.internal.stream_model.archive.overlap_cases import OVERLAP
@@ -51,6 +52,7 @@ PARTS = (
     RESTORES,
     STAMPS,
     LOGINS,
+    ACCESS_NOTES,
     TRANSACTIONS,
     ARCHIVE,
     OVERLAP,
