@@ -275,7 +275,12 @@ def _keys(settings: StoreSettings, env: Mapping[str, str]) -> AwsProfile:
             secret_access_key=env.get("AWS_SECRET_ACCESS_KEY", ""),
             session_token=env.get("AWS_SESSION_TOKEN", ""),
         )
-    if not settings.profile and env.get("AWS_WEB_IDENTITY_TOKEN_FILE") and env.get("AWS_ROLE_ARN"):
+    if not settings.profile and env.get("AWS_WEB_IDENTITY_TOKEN_FILE"):
+        if not env.get("AWS_ROLE_ARN"):
+            raise InvalidRequest(
+                f"{settings.url}: AWS_WEB_IDENTITY_TOKEN_FILE is set without AWS_ROLE_ARN, so "
+                "requests would use another identity: set both or neither"
+            )
         return AwsProfile()  # obstore takes that role
     return read_profile(settings.profile, env)
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import configparser
-import functools
-import logging
+import os
 from collections.abc import Mapping
 from dataclasses import field
 from pathlib import Path
@@ -15,12 +14,12 @@ from woodpecker.host.home import home_of
 from woodpecker.host.local_paths import read_small
 from woodpecker.lazy_dataclasses import dataclass
 
-_log = logging.getLogger("woodpecker.storage")
-
 # AWS's own tools follow these settings before, or after, the keys of the credentials file.
 _BEFORE_KEYS = ("role_arn", "sso_session", "sso_start_url")
 _AFTER_KEYS = ("login_session", "credential_process")
 _ADVICE = "export its keys (aws configure export-credentials --format env)"
+_CONFIG, _CREDENTIALS = "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"
+_USUAL_NAMES = {_CONFIG: "config", _CREDENTIALS: "credentials"}
 
 _Sections = Mapping[str, Mapping[str, str]]
 
@@ -51,10 +50,10 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
     """
     wanted = _wanted(profile, env)
     name = wanted or "default"
-    config_file, credentials_file = _files(env)
-    credentials = _sections(credentials_file)
-    values = _values(name, _sections(config_file), credentials)
+    credentials = _sections(_CREDENTIALS, env)
+    values = _values(name, _sections(_CONFIG, env), credentials)
     if wanted and not values:
+        config_file, credentials_file = _path(_CONFIG, env), _path(_CREDENTIALS, env)
         raise InvalidRequest(
             f"AWS profile {name!r} is neither in {credentials_file} nor in {config_file}"
         )
@@ -76,12 +75,11 @@ def read_profile(profile: str, env: Mapping[str, str]) -> AwsProfile:
 def read_location(profile: str, env: Mapping[str, str]) -> AwsLocation:
     """Return the profile's region and endpoint, which count wherever the keys come from.
 
-    Raises: InvalidRequest: the profile names a ``services`` section that is missing.
+    Raises: InvalidRequest: a file is unreadable, or the profile's ``services`` section is missing.
     """
     name = _wanted(profile, env) or "default"
-    config_file, credentials_file = _files(env)
-    config = _sections_if_readable(config_file)
-    values = _values(name, config, _sections_if_readable(credentials_file))
+    config_file, config = _path(_CONFIG, env), _sections(_CONFIG, env)
+    values = _values(name, config, _sections(_CREDENTIALS, env))
     region = values.get("region", "")
     ignore = "ignore_configured_endpoint_urls"
     if (env.get(f"AWS_{ignore.upper()}") or values.get(ignore, "")).lower() == "true":
@@ -103,12 +101,8 @@ def _wanted(profile: str, env: Mapping[str, str]) -> str:
     return profile or env.get("AWS_PROFILE") or env.get("AWS_DEFAULT_PROFILE") or ""
 
 
-def _files(env: Mapping[str, str]) -> tuple[Path, Path]:
-    home = (home_of(env) or Path("/")) / ".aws"
-    return (
-        Path(env.get("AWS_CONFIG_FILE") or home / "config"),
-        Path(env.get("AWS_SHARED_CREDENTIALS_FILE") or home / "credentials"),
-    )
+def _path(variable: str, env: Mapping[str, str]) -> Path:
+    return Path(env.get(variable) or (home_of(env) or Path("/")) / ".aws" / _USUAL_NAMES[variable])
 
 
 def _values(name: str, config: _Sections, credentials: _Sections) -> dict[str, str]:
@@ -116,31 +110,26 @@ def _values(name: str, config: _Sections, credentials: _Sections) -> dict[str, s
     return {**config.get(section, {}), **credentials.get(name, {})}
 
 
-def _sections(path: Path) -> _Sections:
-    try:
-        data = read_small(path, str(path), 16)
-    except OSError:
-        return {}
+def _sections(variable: str, env: Mapping[str, str]) -> _Sections:
+    """Passing over an unreadable file could change the identity or the endpoint of requests."""
+    path = _path(variable, env)
     parser = configparser.ConfigParser(interpolation=None, default_section="\0none")
     try:
-        parser.read_string(decode_text(data, str(path)), str(path))
-    except configparser.Error as error:
-        raise InvalidRequest(f"{path} cannot be read as AWS settings: {error}") from error
-    return {name: dict(parser[name]) for name in parser.sections()}
-
-
-def _sections_if_readable(path: Path) -> _Sections:
-    """A broken file must not stop a program that has its keys from elsewhere."""
-    try:
-        return _sections(path)
-    except InvalidRequest:
-        _warn_once(
-            f"{path} cannot be read as AWS settings, so its region and endpoint are not used"
-        )
+        parser.read_string(decode_text(read_small(path, str(path), 16), str(path)))
+    except (FileNotFoundError, NotADirectoryError):
         return {}
-
-
-@functools.cache
-def _warn_once(text: str) -> None:
-    """The files are read for each session and each renewal of credentials."""
-    _log.warning("%s", text)
+    except OSError as error:
+        # Services often run with a home that they cannot enter, and which holds nothing of theirs.
+        if not (env.get(variable) or os.path.lexists(path.parent)):
+            return {}
+        reason = error.strerror
+    except configparser.Error as error:
+        # The parser's own text quotes the line, which may hold a secret.
+        line = getattr(error, "lineno", None) or getattr(error, "errors", [("?",)])[0][0]
+        reason = f"line {line} is malformed or repeats a name"
+    else:
+        return {name: dict(parser[name]) for name in parser.sections()}
+    raise InvalidRequest(
+        f"{path} cannot be read as AWS settings ({reason}): repair the file, or set "
+        f"{variable}={os.devnull} to do without it"
+    )

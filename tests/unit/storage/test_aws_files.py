@@ -100,6 +100,42 @@ def test_the_credentials_file_outranks_a_process_but_not_a_role(files, tmp_path)
         config(files("role_arn=x"))
 
 
+@pytest.mark.parametrize("keys", [{}, ENV_KEYS])
+@pytest.mark.parametrize("variable", ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"])
+@pytest.mark.parametrize("text", [None, "hunter2", "[default]\nhunter2", "[a]\n[a]"])
+def test_a_file_that_cannot_be_read_is_refused(files, tmp_path, keys, variable, text):
+    path = tmp_path / "broken"
+    if text is None:
+        path.mkdir()
+    else:
+        path.write_text(text)
+    env = files("", **keys, **{variable: str(path)})
+    with pytest.raises(InvalidRequest, match=f"broken cannot be read.*{variable}") as caught:
+        config(env)
+    assert "hunter2" not in str(caught.value)
+    assert config(env | ENV_KEYS, f"?endpoint={URL}&region=r")["endpoint"] == URL
+
+
+def test_a_closed_folder_is_refused_only_if_a_variable_names_its_file(tmp_path, monkeypatch):
+    def deny(*_):  # Permissions would not stop a test that runs as root.
+        raise PermissionError(13, "Permission denied")
+
+    monkeypatch.setattr("woodpecker.storage.cloud_profile.read_small", deny)
+    env = {"HOME": str(tmp_path)}
+    assert "access_key_id" not in config(env)
+    with pytest.raises(InvalidRequest, match="Permission denied"):
+        config(env | {"AWS_CONFIG_FILE": str(tmp_path / "closed/config")})
+    (tmp_path / ".aws").mkdir()
+    with pytest.raises(InvalidRequest, match="Permission denied"):
+        config(env)
+
+
+def test_a_web_identity_without_a_role_is_refused(files):
+    with pytest.raises(InvalidRequest, match="AWS_ROLE_ARN"):
+        config(files("", AWS_WEB_IDENTITY_TOKEN_FILE="/t"))
+    assert config(files(KEYS, AWS_WEB_IDENTITY_TOKEN_FILE="/t"), "?profile=default")
+
+
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_files_that_windows_saved_are_read(files, encoding):
     assert config(files(KEYS, encoding))["access_key_id"] == "base"
