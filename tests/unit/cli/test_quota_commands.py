@@ -1,4 +1,4 @@
-"""``quota set`` says when it does something that the user may not expect."""
+"""``quota set`` changes only the limits that it is given, and explains what it refuses."""
 
 from __future__ import annotations
 
@@ -10,24 +10,38 @@ def _store(cli):
     cli.ok("log", "create", "x")
 
 
-def test_the_limits_that_are_removed_are_named(cli):
-    cli.ok("quota", "set", "q", "--consumers", "2", "--channels", "3", "--rate", "1KiB/s")
+def test_the_limits_that_are_not_given_stay(cli):
+    limits = "--consumers 2 --channels 3 --rate 1KiB/s --read-rate 3KiB/s --kept 4KiB --modes none"
+    cli.ok("quota", "set", "q", *limits.split())
+    [before] = cli.json("quota", "list")
     done = cli("quota", "set", "q", "--rate", "2KiB/s")
-    assert (done.exit_code, done.stdout) == (0, "the quota of q is 2.0 KiB/s\n")
-    assert "not given again are removed: 3 channels, 2 consumers\n" in done.stderr
-    assert cli.json("quota", "list")[0]["consumers"] is None
+    assert (done.exit_code, done.stderr) == (0, "")
+    assert done.stdout == (
+        "the quota of q is 2.0 KiB/s, 3.0 KiB/s read, 4.0 KiB kept, 3 channels, 2 consumers, "
+        "modes none\n"
+    )
+    assert "quota remove" in cli.fails(3, "quota", "set", "q")
+    assert cli.json("quota", "list") == [before | {"bytes_s": 2048}]
 
-    cli.ok("quota", "set", "q", "--rate", "3KiB/s", "--kept", "1KiB")
-    assert "removed: 3.0 KiB/s, 1.0 KiB kept\n" in cli("quota", "set", "q").stderr
-    assert cli.json("quota", "list") == []
+
+@pytest.mark.parametrize("flag", ["--rate", "--read-rate", "--kept", "--channels", "--consumers"])
+def test_a_single_limit_is_removed(cli, flag):
+    cli.ok("quota", "set", "q", "--modes", "none")
+    before = cli.json("quota", "list")
+    cli.ok("quota", "set", "q", flag, "5000")
+    assert cli.json("quota", "list") != before
+    for wrong in ("0", "many", "9" * 30):
+        assert flag in cli.fails(3, "quota", "set", "q", flag, wrong)
+    cli.ok("quota", "set", "q", flag, "unlimited")
+    assert cli.json("quota", "list") == before
 
 
 def test_a_rate_for_reading_is_set_listed_and_removed(cli):
     done = cli("quota", "set", "q", "--read-rate", "2KiB/s")
     assert (done.stdout, done.stderr) == ("the quota of q is 2.0 KiB/s read\n", "")
     assert cli.json("quota", "list")[0]["read_bytes_s"] == 2048
-    assert "removed: 2.0 KiB/s read\n" in cli("quota", "set", "q", "--rate", "1KiB/s").stderr
-    assert cli.json("quota", "list")[0]["read_bytes_s"] is None
+    cli.ok("quota", "set", "q", "--read-rate", "unlimited")
+    assert cli.json("quota", "list") == []
 
 
 def test_modes_are_set_listed_and_removed(cli):
@@ -36,7 +50,7 @@ def test_modes_are_set_listed_and_removed(cli):
         assert cli.json("quota", "list")[0]["modes"] == stored
     for wrong in ("", "fast", "none,file", "file,"):
         assert "--modes" in cli.fails(3, "quota", "set", "q", "--modes", wrong)
-    assert "removed: modes none\n" in cli("quota", "set", "q", "--rate", "1KiB/s").stderr
+    cli.ok("quota", "set", "q", "--rate", "1KiB/s", "--modes", "all")
     assert cli.json("quota", "list")[0]["modes"] is None
 
 
@@ -48,7 +62,7 @@ def test_removing_a_quota_needs_no_warning(cli):
 
 def test_a_new_quota_without_limits_asks_for_one(cli):
     assert "--rate, --kept, --channels, --consumers or --modes" in cli.fails(
-        4, "quota", "set", "w*"
+        3, "quota", "set", "w*"
     )
 
 

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Annotated
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from woodpecker.cli.cluster.users import change, load_rules
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table, warn
+from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.plan import parse_size
 from woodpecker.errors import InvalidRequest, NotFound
@@ -17,7 +18,8 @@ from woodpecker.errors import InvalidRequest, NotFound
 if TYPE_CHECKING:
     from woodpecker.streaming.core.access.grants import Quota, Rules
 
-MOST_BYTES = 10**18
+MOST_BYTES = MOST_COUNT = 10**18
+UNLIMITED = "unlimited"
 Names = Annotated[
     str, typer.Argument(metavar="CHANNELS", help="A channel name, or a prefix followed by *.")
 ]
@@ -54,67 +56,90 @@ def set_quota(
         str | None, typer.Option(metavar="SIZE", help="The bytes that may be stored, such as 10GB.")
     ] = None,
     channels: Annotated[
-        int | None, typer.Option(min=1, help="The maximum number of channels.")
+        str | None, typer.Option(metavar="COUNT", help="The maximum number of channels.")
     ] = None,
     consumers: Annotated[
-        int | None, typer.Option(min=1, help="The maximum number of concurrent consumers.")
+        str | None,
+        typer.Option(metavar="COUNT", help="The maximum number of concurrent consumers."),
     ] = None,
     modes: Annotated[
         str | None,
-        typer.Option(
-            metavar="MODE,...|none", help="The modes that a new channel may choose. [default: all]"
-        ),
+        typer.Option(metavar="MODE,...|none|all", help="The modes that a new channel may choose."),
     ] = None,
 ) -> None:
     """Set the limits that all matching channels share.
 
-    Limits that you do not give are removed from the quota.
+    Limits that you do not give stay as they are. To remove a limit, give it as `unlimited`.
     """
-    from woodpecker.streaming.core.access.grants import Quota
+    from woodpecker.streaming.core.access import users
 
-    quota = Quota(
-        bytes_s=_limit(rate, "--rate"),
-        bytes_kept=_limit(kept, "--kept"),
-        channels=channels or 0,
-        consumers=consumers or 0,
-        read_bytes_s=_limit(read_rate, "--read-rate"),
-        modes=_modes(modes),
+    flags = (
+        ("bytes_s", _size, rate, "--rate"),
+        ("read_bytes_s", _size, read_rate, "--read-rate"),
+        ("bytes_kept", _size, kept, "--kept"),
+        ("channels", _count, channels, "--channels"),
+        ("consumers", _count, consumers, "--consumers"),
     )
-    hint = "to set one, give --read-rate, --rate, --kept, --channels, --consumers or --modes"
-    before = _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}", hint)
-    unset, given = asdict(Quota()), asdict(quota)
-    removed = replace(before, **{name: unset[name] for name in unset if given[name] != unset[name]})
-    if removed != Quota():
-        warn(f"limits that were not given again are removed: {_text(removed)}")
+    limits: dict[str, Any] = {
+        field: 0 if text == UNLIMITED else parse(text, flag)
+        for field, parse, text, flag in flags
+        if text is not None
+    }
+    if modes is not None:
+        limits["modes"] = _modes(modes)
+    if not limits:
+        raise InvalidRequest(
+            "give --read-rate, --rate, --kept, --channels, --consumers or --modes. "
+            "`woodpecker quota remove` removes all limits"
+        )
+
+    def decide(before: Rules) -> Rules:
+        quota = replace(before.quotas.get(names, users.NO_QUOTA), **limits)
+        return users.with_quota(before, names, quota)
+
+    def describe(after: Rules) -> str:
+        return f"the quota of {names} is {_text(after.quotas.get(names, users.NO_QUOTA))}"
+
+    change(ctx, decide, describe, waits=True)
 
 
-def _limit(text: str | None, flag: str) -> int:
-    """Return a limit in bytes, where 0 means none. Raises: InvalidRequest."""
-    if text is None:
-        return 0
+def _size(text: str, flag: str) -> int:
     size = parse_size(text, flag)
     if not 1 <= size <= MOST_BYTES:
         raise InvalidRequest(f"{flag} {text!r}: must be between 1 byte and 1,000,000 TB, as in 5MB")
     return int(size)
 
 
-def _modes(text: str | None) -> tuple[str, ...] | None:
+def _count(text: str, flag: str) -> int:
+    with suppress(ValueError):
+        if 1 <= int(text) <= MOST_COUNT:
+            return int(text)
+    raise InvalidRequest(f"{flag} {text!r}: give a whole number from 1 to 10^18, or {UNLIMITED}")
+
+
+def _modes(text: str) -> tuple[str, ...] | None:
     from woodpecker.streaming.core.channels.modes import CHOICES, MODES
 
-    if text is None:
+    if text in ("all", UNLIMITED):
         return None
     given = {one.strip().lower() for one in text.split(",")}
     if given != {"none"} and not given.issubset(MODES):
-        raise InvalidRequest(f"--modes {text!r}: give some of {CHOICES}, with commas, or none")
+        raise InvalidRequest(
+            f"--modes {text!r}: give some of {CHOICES}, with commas, or none or all"
+        )
     return tuple(one for one in MODES if one in given)
 
 
 def remove(ctx: typer.Context, names: Names) -> None:
     """Remove a quota."""
-    from woodpecker.streaming.core.access.grants import Quota
+    from woodpecker.streaming.core.access import users
 
-    hint = "`woodpecker quota list` shows them"
-    _change(ctx, names, Quota(), f"the quota of {names} is removed", hint)
+    def decide(before: Rules) -> Rules:
+        if names not in before.quotas:
+            raise NotFound(f"there is no quota for {names!r}; `woodpecker quota list` shows them")
+        return users.with_quota(before, names, users.NO_QUOTA)
+
+    change(ctx, decide, f"the quota of {names} is removed", waits=True)
 
 
 def list_quotas(ctx: typer.Context) -> None:
@@ -165,23 +190,3 @@ def _text(quota: Quota) -> str:
         "" if quota.modes is None else f"modes {_modes_text(quota)}",
     ]
     return ", ".join(part for part in found if part) or "none"
-
-
-def _change(ctx: typer.Context, names: str, quota: Quota, text: str, hint: str) -> Quota:
-    """Store the quota and return the one that it replaces.
-
-    Raises: NotFound, with ``hint``, if there is neither an old quota nor a new limit.
-    """
-    from woodpecker.streaming.core.access import users
-
-    replaced = users.NO_QUOTA
-
-    def decide(before: Rules) -> Rules:
-        nonlocal replaced
-        replaced = before.quotas.get(names, users.NO_QUOTA)
-        if quota == users.NO_QUOTA and names not in before.quotas:
-            raise NotFound(f"there is no quota for {names!r}; {hint}")
-        return users.with_quota(before, names, quota)
-
-    change(ctx, decide, text, waits=True)
-    return replaced

@@ -358,9 +358,13 @@ def _said(name: str, may: str, grants: Sequence[Grant]) -> str:
 
 
 def change(
-    ctx: typer.Context, decide: Callable[[Rules], Rules], text: str, *, waits: bool = False
+    ctx: typer.Context,
+    decide: Callable[[Rules], Rules],
+    text: str | Callable[[Rules], str],
+    *,
+    waits: bool = False,
 ) -> None:
-    """Change the rules, note it for the audit trail, and say ``text``.
+    """Change the rules, note it for the audit trail, and say ``text`` about the new rules.
 
     With ``waits``, return only when the running members know the change.
     """
@@ -372,17 +376,18 @@ def change(
         seen.append(before)
         return decide(before)
 
-    async def work(client: Client) -> None:
+    async def work(client: Client) -> str:
         from woodpecker.app.streaming import access_of
         from woodpecker.cli.cluster.unmatched_rules import warn_of_unmatched
 
         after = await access_of(client).change(decided)
-        await note(client, text)
+        await note(client, done := text if isinstance(text, str) else text(after))
         await warn_of_unmatched(session, client, seen[0], after)
         if seen[0].is_open and not after.is_open:
             typer.echo("from now on, the service refuses clients that do not log in", err=True)
         if waits:
             await access_of(client).wait_until_known()
+        return done
 
-    session.with_client(work)
-    session.report({"done": text}, text)
+    done = session.with_client(work)
+    session.report({"done": done}, done)
