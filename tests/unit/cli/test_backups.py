@@ -274,6 +274,18 @@ def test_a_restore_names_the_last_backup_with_an_earlier_log_of_that_name(cli, t
     assert f"--name {names[1]}" in cli.fails(3, "restore", place, "--log", "log=copy")
 
 
+def test_a_whole_restore_names_everybody_whose_access_it_brings_back(cli, tmp_path, caplog):
+    cli.ok("backup", "open")
+    assert "brings back" not in Cli(str(tmp_path / "first"))("restore", "open").stderr + caplog.text
+    for line in ("add ann", "add former", "grant Group:staff read orders"):
+        assert cli("user", *line.split()).exit_code == 0
+    cli.ok("backup", "saved")
+    assert cli("user", "remove", "former").exit_code == 0
+    done = Cli(str(tmp_path / "second"))("restore", "saved")
+    assert done.exit_code == 0
+    assert "access of ann, former, Group:staff" in done.stderr + caplog.text
+
+
 def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):
     for inside in ("store/monday", "store/objects/tuesday"):
         assert "keep backups apart" in cli.fails(3, "backup", inside)
