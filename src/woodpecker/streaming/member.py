@@ -234,7 +234,9 @@ class Member:
         await refuse_unfinished_restore(self._records.store)
         await refuse_unknown_level(self._records)
         # A member of a cluster repeats its start, but a program that embeds the service may not.
-        await self.access.start(self.authorizer.follow, needs_bucket=self._sole is None)
+        await self.access.start(
+            self.authorizer.follow, self.authorizer.distrust_rules, needs_bucket=self._sole is None
+        )
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)
         elif self.node is not None:

@@ -30,7 +30,7 @@ from woodpecker.kafka.wire.session_api import (
     SaslHandshakeResponse,
 )
 from woodpecker.kafka.wire.tables import Malformed
-from woodpecker.streaming.auth.authorizer import GUARDED, Principal
+from woodpecker.streaming.auth.authorizer import GUARDED, OUTDATED, Principal
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.access.acls import Resource
@@ -149,12 +149,17 @@ def is_admitted(context: RequestContext) -> bool:
     principal = context.session.principal
     if principal is None:
         return context.authorizer.is_open
+    if context.authorizer.must_wait(principal):
+        return False
     return principal.token is None or _left_ms(context) > 0
 
 
 def admit_request(context: RequestContext, name: str) -> None:
     """Raise HangUp unless the client may make requests. A certificate can log it in now."""
     session = context.session
+    if context.authorizer.must_wait(session.principal or _ANYBODY):
+        # Clients give up after a denial, but connect again after this [C1015].
+        raise HangUp(OUTDATED)
     if is_admitted(context) or (session.principal is None and by_certificate(context)):
         session.was_admitted = True
     elif session.principal is None:

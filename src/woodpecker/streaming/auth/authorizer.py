@@ -2,7 +2,8 @@
 
 The decisions are made in ``core/access/permissions.py``. The rules are kept in the metadata store
 (``streaming/metadata/access.py``) and reloaded every few seconds. While the store is unreachable,
-the rules that were last read stay in force.
+the rules that were last read stay in force for ten minutes. After that, users are told to try again,
+because they may have been removed [C1015].
 """
 
 from __future__ import annotations
@@ -84,6 +85,10 @@ HOW_TO_SHOW = (
 GUARDED = (
     "other machines can reach this server, so it refuses anonymous clients: add a user with "
     "`woodpecker user add`, or start it with --allow-anonymous (`woodpecker docs security`)"
+)
+OUTDATED = (
+    "this member has not been able to read the users and permissions for ten minutes, so it serves "
+    "no user until the metadata store answers; `woodpecker status` gives the cause"
 )
 NO_ISSUER = "this server accepts no OAuth tokens: start it with --oauth-issuer, or use a key"
 
@@ -176,6 +181,7 @@ class Authorizer:
     ) -> None:
         self._is_guarded = is_guarded
         self.rules = rules
+        self._is_outdated = False
         self.verifier = verifier
         self.super_users: frozenset[str] = frozenset()
         if verifier is not None:
@@ -209,6 +215,7 @@ class Authorizer:
 
     def follow(self, rules: Rules) -> None:
         """Apply ``rules`` from now on, and notify the watchers if they have changed."""
+        self._is_outdated = False
         if rules == self.rules:
             return
         self.rules = rules
@@ -222,6 +229,17 @@ class Authorizer:
             for text in sorted(found - self._unmatched):
                 _log.warning("%s", text)
             self._unmatched = found
+
+    def distrust_rules(self) -> None:
+        """Serve no user until the next ``follow``, unless the rules have none [C1015]."""
+        if not self._is_outdated and self.rules is not None and not self.rules.is_open:
+            _log.error("%s", OUTDATED)
+            self._is_outdated = True
+            self.tell()
+
+    def must_wait(self, principal: Principal) -> bool:
+        """Return whether the rules are too old to decide about ``principal``."""
+        return self._is_outdated and not principal.who.is_member
 
     def tell(self) -> None:
         """Notify all watchers that rules or secrets have changed, so they recheck their clients."""
@@ -297,6 +315,8 @@ class Authorizer:
             return None
         if self.rules is None:
             return unread()
+        if self._is_outdated:
+            return outdated()
         if self.rules.is_open:
             return None
         key = who.user, who.groups, principal.host, action, name, topic
@@ -341,6 +361,8 @@ class Authorizer:
         who, rules = principal.who, self.rules
         if rules is None or principal is INSIDE:
             return True
+        if self.must_wait(principal):
+            return False
         # The member that forwards a stream checks its caller's credential.
         if who.is_member or principal.is_forwarded:
             return any(key.stored == principal.key for key, _ in self._secrets())
@@ -379,6 +401,8 @@ class Authorizer:
             raise Refused(Refusal(kind=ErrorCode.DENIED, message=NO_ISSUER))
         if self.rules is None:
             raise Refused(unread())
+        if self._is_outdated:
+            raise Refused(outdated())
         try:
             verified = await self.verifier.verify(token)
             principal = Principal(who=self._admitted.user_of(verified), host=host, token=verified)
@@ -427,7 +451,7 @@ class Authorizer:
             names: the common names in the client's certificate.
             is_private: whether the connection is safe from eavesdropping.
 
-        Raises: Refused: DENIED, or UNAVAILABLE if the rules were never read.
+        Raises: Refused: DENIED, or UNAVAILABLE if the rules were never read or are too old.
         """
         if shown.startswith(passes.SCHEME):
             found, why = self._by_proof(shown, path)
@@ -442,10 +466,12 @@ class Authorizer:
                 if names
                 else ""
             )
-        if found is not None:
+        if found is not None and not self.must_wait(found):
             return found
         if self.rules is None:
             raise Refused(unread())
+        if self._is_outdated:
+            raise Refused(outdated())
         if self.is_open:
             return Principal()
         if self.is_only_guarded and not shown:
@@ -662,6 +688,11 @@ def _wrong_key(name: str) -> str:
 
 def _denied(name: str) -> Refused:
     return Refused(Refusal(kind=ErrorCode.DENIED, message=_wrong_key(name)))
+
+
+def outdated() -> Refusal:
+    """Return the refusal that users get while the rules are too old."""
+    return Refusal(kind=ErrorCode.UNAVAILABLE, message=OUTDATED)
 
 
 def unread() -> Refusal:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, cast
 
 from woodpecker.streaming import requests
-from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
+from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, outdated, unread
 from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.grants import Grant, Right
@@ -90,6 +90,8 @@ async def ask_as(
     """
     if authorizer.rules is None and not principal.who.is_member:
         raise Refused(unread())
+    if authorizer.must_wait(principal):
+        raise Refused(outdated())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
     if isinstance(request, Adding):

@@ -39,6 +39,8 @@ FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a
 KNOWN_MS = 3_000.0  # by then a change counts everywhere, unless a member cannot read the store
 CHECK_S = 0.5  # the longest that changed rules wait for a check of the stamps
 START_S = 10.0  # the longest that a start waits for a bucket that it can do without
+RELOAD_S = 30.0  # the longest that a poll may hang
+TRUSTED_MS = 600_000.0  # rules that cannot be read again admit users for so long [C1015]
 RENEW_MS = 15_000.0  # both secrets count for so long
 NEEDS_UPGRADE = "ACLs and passwords need feature level 5: run `woodpecker cluster upgrade`"
 
@@ -256,8 +258,16 @@ class AccessRecords:
 
     # --- for members ---
 
-    async def start(self, on_rules: Callable[[Rules], None], *, needs_bucket: bool = True) -> None:
+    async def start(
+        self,
+        on_rules: Callable[[Rules], None],
+        on_outdated: Callable[[], None] = lambda: None,
+        *,
+        needs_bucket: bool = True,
+    ) -> None:
         """Tell ``on_rules`` now, and whenever they have changed, until ``stop``.
+
+        ``on_outdated`` is called while they could not be read for ``TRUSTED_MS``.
 
         Makes the cluster's first secret, so that its processes know one another. Raises: as ``change``.
         """
@@ -269,7 +279,7 @@ class AccessRecords:
             rules = await (self.make_safe() if needs_bucket else self._safe_despite_outage())
         self._on_rules = on_rules
         self._apply(rules)
-        self._following = self._runtime.spawn(self._follow(), "follow who may do what")
+        self._following = self._runtime.spawn(self._follow(on_outdated), "follow who may do what")
 
     async def _safe_despite_outage(self) -> Rules:
         """Like ``make_safe``, but without the bucket, demand logins until a poll has read it."""
@@ -309,21 +319,24 @@ class AccessRecords:
                     await self._notes.stamps.check()
         self._apply(await self.make_safe() if self._is_laxer(rules) else rules)
 
-    async def _follow(self) -> None:
-        trouble = ""
+    async def _follow(self, on_outdated: Callable[[], None]) -> None:
+        trouble, read_ms = "", self._runtime.monotonic_ms()
         while True:
             await self._runtime.sleep_ms(FOLLOW_MS)
             try:
-                async with self._applying:
+                async with asyncio.timeout(RELOAD_S), self._applying:
                     await self._reload()
-                trouble = ""
-            except WoodpeckerError as error:
-                if str(error) != trouble:
-                    trouble = str(error)
+                trouble, read_ms = "", self._runtime.monotonic_ms()
+            except (WoodpeckerError, TimeoutError) as error:
+                if (reason := str(error) or "the store does not answer") != trouble:
+                    trouble = reason
                     _log.warning(
-                        "users and permissions cannot be reloaded, so the previous ones stay in effect: %s",
-                        error,
+                        "users and permissions cannot be reloaded, so the previous ones stay in "
+                        "effect for up to ten minutes: %s",
+                        reason,
                     )
+                if self._runtime.monotonic_ms() - read_ms >= TRUSTED_MS:
+                    on_outdated()
 
     def _new_secret(self) -> str:
         return urlsafe_b64encode(self._random(32)).decode()
