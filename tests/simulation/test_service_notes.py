@@ -19,17 +19,18 @@ from woodpecker.app.repair.logins import login_holds
 from woodpecker.core import silent_writers
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.kafka.backend.brokers import BrokerList
-from woodpecker.streaming.codec.records import ACCESS, KAFKA_BROKERS, STAMP
+from woodpecker.streaming.codec.records import ACCESS, KAFKA_BROKERS, STAMP, VCHANNELS
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.access.users import with_quota, with_user, without_user
 from woodpecker.streaming.core.backup import notes
 from woodpecker.streaming.core.backup.stamps import StampRecord
+from woodpecker.streaming.core.mirror.source import MirrorSource
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import Stamps
-from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.requests import ChangeChannel, CreateChannel
 from woodpecker.testing.sim.objects import SimObjectStore
 
 ADD_USER, OPEN = "woodpecker user add NAME", "woodpecker cluster open"
@@ -218,7 +219,7 @@ async def users_without_a_note(history):
     assert list((await rules_of(history)).users) == ["ann", "bob"]
 
 
-# --- protection ---
+# --- settings of topics ---
 
 
 async def protected_topics(history):
@@ -236,6 +237,19 @@ async def protected_topics(history):
         names = await history.client.list_channels()
         found = [one for one in names if (await history.client.open_channel(one)).protected]
         assert found == ["early", "later", "new"]
+
+
+async def a_cleanup_policy_and_a_mirror(history):
+    await begin(history)
+    await history.client.create_channel("table", compact=True)
+    attributes = MirrorSource(servers="source:9092", topic_id="t").attributes
+    await history.cluster.ask(CreateChannel(name="copy", request="r", attributes=attributes))
+    await history.lose({})
+    assert "'copy' has lost its source" in str((await history.repair_once()).problems)
+    await history.recover()
+    await history.check_messages()
+    table = (await history.records.load(VCHANNELS.key("table"))).record
+    assert dict(table.attributes)["kafka.cleanup.policy"] == "compact"
 
 
 # --- ids and the default retention ---
@@ -407,6 +421,7 @@ OTHERS = [
     lost_users,
     a_first_user_needs_the_bucket,
     users_without_a_note,
+    a_cleanup_policy_and_a_mirror,
     an_open_service_without_notes,
     a_damaged_note,
     a_default_without_notes,

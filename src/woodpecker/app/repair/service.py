@@ -169,6 +169,12 @@ async def repair_service(
     await in_pool(store_channel, changed, RECORDS_AT_ONCE)
     findings = _findings(survey)
     findings.unknown += await _store_settings(records, survey)
+    # These do not keep the service stopped, because only a running one can promote or delete them.
+    findings.problems += [
+        f"the service resumes, but the mirrored topic {name!r} has lost its source and copies "
+        "nothing more. Promote it, or delete it and mirror it again"
+        for name in _mirrors_without_source(survey)
+    ]
     await stamps.resume_service()
     notes = notes_of(env)
     await notes.if_possible(notes.update())
@@ -271,14 +277,23 @@ async def _store_logs(env: Environment, records: StreamRecords, survey: Survey, 
     await in_pool(store, list(survey.pchannels), RECORDS_AT_ONCE)
 
 
+def _mirrors_without_source(survey: Survey) -> list[str]:
+    return [
+        name
+        for name, topic in survey.channels.items()
+        if source_of(topic.attributes) == UNKNOWN_SOURCE and topic.state is not Life.DELETED
+    ]
+
+
 def _findings(survey: Survey) -> Findings:
     mirrors = [
         f"the source of the mirrored topic {name!r}, which can therefore only be promoted or deleted"
-        for name, one in survey.channels.items()
-        if source_of(one.attributes) == UNKNOWN_SOURCE
+        for name in _mirrors_without_source(survey)
     ]
     return Findings(
-        changes=[*_changes(survey), RESUME], unknown=[*UNKNOWN, *mirrors], problems=survey.problems
+        changes=[*_changes(survey), RESUME],
+        unknown=[*UNKNOWN, *mirrors],
+        problems=[*survey.problems],
     )
 
 
