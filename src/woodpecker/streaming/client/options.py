@@ -1,15 +1,11 @@
-"""Checks of options that older versions used unchecked. What worked there must keep working."""
+"""Checks a client's numeric options, which accept any kind of number."""
 
 from __future__ import annotations
 
-import logging
 import sys
 
 from woodpecker.core.invalid_option import using_option
 from woodpecker.errors import InvalidRequest
-from woodpecker.observability.visible import log_visibly
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 def checked_timeout_ms(timeout_s: float) -> int:
@@ -26,9 +22,6 @@ def checked_credit_bytes(credit_bytes: int | None) -> int | None:
         return None
     advice = "give a number of bytes above 0, or None for the default"
     with using_option("credit_bytes", credit_bytes, advice):
-        if credit_bytes and credit_bytes > 0:
+        if credit_bytes > 0:
             return max(1, int(min(credit_bytes, sys.maxsize)))
-    used = "smallest" if credit_bytes else "default"
-    text = f"credit_bytes={credit_bytes!r} selects the {used} credit: {advice}"
-    log_visibly(_log, logging.WARNING, text)
-    return 1 if credit_bytes else None
+    raise InvalidRequest(f"credit_bytes={credit_bytes!r}: {advice}")

@@ -58,16 +58,16 @@ async def test_channels_and_producers_name_the_option():
 
 
 @on_virtual_time
-async def test_an_odd_credit_still_reads_and_warns_if_it_is_no_size(caplog):
+async def test_a_credit_must_be_a_size():
     async with service("db*") as (_, admin, _):
         channel = await admin.create_channel("rows")
         await send(channel)
-        odd, sizes = (-1, 0, "", math.nan), (None, 1, 1.5, 1e6, math.inf, 1 << 70)
-        for value in (*odd, *sizes):
-            caplog.clear()
+        for value in (-1, 0, "", math.nan):
+            with pytest.raises(wp.InvalidRequest, match="credit_bytes="):
+                channel.consume_batches(credit_bytes=value)
+        for value in (None, 1, 1.5, 1e6, math.inf, 1 << 70):
             reader = channel.consume_batches(end="tail", credit_bytes=value)
             assert [len(batch) async for batch in reader] == [1]
-            assert ("credit_bytes=" in caplog.text) == (value in odd)
 
 
 @pytest.mark.parametrize(
