@@ -22,10 +22,6 @@ SHARED_FILE_SYSTEMS = frozenset(
     | {"ocfs2", "smb3", "smbfs", "virtiofs"}
     | {"fuse.gcsfuse", "fuse.glusterfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs"}
 )
-NFS3_ADVICE = (
-    "this NFS 3 mount can hide the files that other machines create, which would lose data; "
-    "mount it with NFS 4, or with lookupcache=positive"
-)
 _MOUNTS = Path("/proc/self/mountinfo")  # Exists on Linux only.
 
 
@@ -45,10 +41,22 @@ def is_nfs3(path: Path) -> bool:
     return kind == "nfs" and not any(option.startswith("vers=4") for option in options)
 
 
-def hides_new_files(path: Path) -> bool:
-    """Return whether ``path`` is on a mount that cannot be made to show other machines' new files."""
+def why_unsafe(path: Path) -> str:
+    """Say why the mount of ``path`` can lose acknowledged writes, or return "" if none is known."""
+    kind, options = _mount_of(path)
+    # It has no such operation, and the kernel then reports success, so a test cannot find this.
+    if kind == "fuse.sshfs":
+        return (
+            "sshfs cannot sync a directory and can hide the files that other machines create, "
+            "which would lose data; use a bucket, NFS 4 or a local disk"
+        )
     safe = {"lookupcache=pos", "lookupcache=positive", "lookupcache=none"}
-    return is_nfs3(path) and safe.isdisjoint(_mount_of(path)[1])
+    if is_nfs3(path) and safe.isdisjoint(options):
+        return (
+            "this NFS 3 mount can hide the files that other machines create, which would lose "
+            "data; mount it with NFS 4, or with lookupcache=positive"
+        )
+    return ""
 
 
 def _mount_of(path: Path) -> tuple[str, list[str]]:

@@ -77,7 +77,7 @@ class Mount:
     def __init__(self, root: str) -> None:
         self._root = root
         self._is_known = False
-        self._hides_files = False
+        self._why_unsafe = ""
         self.is_local = False
         self.is_nfs3 = False
         self.may_bypass_cache = False
@@ -89,8 +89,8 @@ class Mount:
     def _run(self, work: Callable[[], T], *, writes: bool) -> T:
         if not self._is_known:
             self._examine()
-        if writes and self._hides_files:
-            raise InvalidRequest(f"{self._root} cannot be written: {filesystems.NFS3_ADVICE}")
+        if writes and self._why_unsafe:
+            raise InvalidRequest(f"{self._root} cannot be written: {self._why_unsafe}")
         return work()
 
     def look_up(self, call: Callable[[str], T], path: str) -> T:
@@ -129,7 +129,7 @@ class Mount:
         self.may_bypass_cache = kind in filesystems.DIRECT_FILE_SYSTEMS
         self.is_local = kind in filesystems.LOCAL_FILE_SYSTEMS
         self.is_nfs3 = kind == "nfs" and filesystems.is_nfs3(root)
-        self._hides_files = self.is_nfs3 and filesystems.hides_new_files(root)
+        self._why_unsafe = "" if self.is_local else filesystems.why_unsafe(root)
         self._is_known = True
 
 

@@ -14,6 +14,7 @@ import sys
 import pytest
 from tests.docs.pages import ROOT
 from tests.integration.streaming_kit import up
+from tests.processes import COMMAND
 
 from woodpecker.host.programs import ProgramMissing, find_program
 
@@ -60,12 +61,16 @@ def check(argv, *, env=None, cwd=ROOT):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def check_on(mount, directory, *tests, env=None):
-    """Run tests whose temporary files are on a new mount."""
+def prepare_mount(directory):
     need("unshare", "util-linux")
     if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
         pytest.skip("mounting a file system needs root")
     (directory / "mount").mkdir()
+
+
+def check_on(mount, directory, *tests, env=None):
+    """Run tests whose temporary files are on a new mount."""
+    prepare_mount(directory)
     script = f'{mount}\ncd "$0"; "$@"'
     run = [sys.executable, *PYTEST, f"--basetemp={directory}/mount/tests", *tests]
     check([*UNSHARE, "sh", "-ec", script, ROOT, *run], env=env, cwd=directory)
@@ -92,10 +97,19 @@ def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
 
 
 @pytest.mark.slow
-def test_on_a_network_file_system_that_cannot_sync_a_directory(tmp_path):
+def test_a_network_file_system_that_cannot_sync_a_directory_is_only_read(tmp_path):
     need("sshfs", "sshfs")
     need(SFTP, "openssh-sftp-server")
-    check_on(SSHFS, tmp_path, "tests/conformance/test_object_stores.py::TestLocal")
+    prepare_mount(tmp_path)
+    steps = """
+    echo old | "$@" --store served/store append orders --create
+    "$@" --store served/store backup served/backup
+    "$@" --store restored restore mount/backup
+    "$@" --store restored read orders | grep old
+    "$@" --store mount/new log create orders 2>&1 | grep "sshfs cannot sync"
+    "$@" --store restored backup mount/second 2>&1 | grep "sshfs cannot sync"
+    """
+    check([*UNSHARE, "sh", "-ec", SSHFS + steps, "sh", *COMMAND], cwd=tmp_path)
 
 
 @pytest.mark.slow

@@ -100,10 +100,13 @@ async def test_nfs_3_finds_versions_that_its_listing_lacks(store, mount, monkeyp
     assert await read(store, RECORD) == b"new"
 
 
-async def test_nfs_3_with_its_default_cache_is_only_read(store, mount):
-    mount("nfs", "rw,vers=3")
+@pytest.mark.parametrize(
+    ("kind", "advice"), [("nfs", "lookupcache=positive"), ("fuse.sshfs", "sshfs cannot sync")]
+)
+async def test_a_mount_that_can_lose_writes_is_only_read(store, mount, kind, advice):
+    mount(kind, "rw,vers=3")
     for change in (store.create("a/0", b"x"), store.delete(["a/0"]), store.delete([RECORD])):
-        with pytest.raises(wp.InvalidRequest, match="lookupcache=positive"):
+        with pytest.raises(wp.InvalidRequest, match=advice):
             await change
     assert await store.head("a/0") is None
 

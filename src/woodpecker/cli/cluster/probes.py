@@ -15,7 +15,7 @@ from typing import Any
 from woodpecker.app.store.adapters import race_bucket
 from woodpecker.core.store_errors import FeatureMissing
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.host.filesystems import NFS3_ADVICE, file_system_of, hides_new_files, is_local
+from woodpecker.host.filesystems import file_system_of, is_local, why_unsafe
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
@@ -73,8 +73,8 @@ def probe_directory(path: Path, found: Findings) -> Path | None:
     if not base.is_dir():
         found.add("directory", ok=False, detail=f"{base} is not a directory")
         return None
-    if hides_new_files(base):
-        found.add("NFS", ok=False, detail=NFS3_ADVICE)
+    if reason := why_unsafe(base):
+        found.add("file system", ok=False, detail=reason)
         return None
     try:
         scratch = Path(tempfile.mkdtemp(prefix=".woodpecker-doctor-", dir=base))
