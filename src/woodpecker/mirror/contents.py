@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 from woodpecker.codec.kafka_records import OpenBatch, read_head
 from woodpecker.errors import OutOfRange, Unavailable
@@ -20,7 +21,7 @@ from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.channel import Channel as Handle
 from woodpecker.streaming.client.channel import consume_parts
 from woodpecker.streaming.client.connection.lanes import Lanes
-from woodpecker.streaming.client.messages import Message, Tick
+from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.read.deliveries import BatchConsumption
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Channel
@@ -49,7 +50,8 @@ async def has_diverged(link: Link, found: Compared) -> bool:
     """Return whether the source has another message at the offset of the copy's last one [C284]."""
     last = None
     for back_ms in LOOK_BACK_MS if found.state.copied_ms else ():
-        async with _read(link, found.here, Tick((found.state.copied_ms - back_ms) * 1000)) as read:
+        since = datetime.fromtimestamp((found.state.copied_ms - back_ms) / 1000, UTC)
+        async with _read(link, found.here, since) as read:
             async for messages in read:
                 last = messages[-1]
         if last is not None:
@@ -106,7 +108,7 @@ async def _follow_up(
 
 @asynccontextmanager
 async def _read(
-    link: Link, here: Channel, start: str | Tick | Position
+    link: Link, here: Channel, start: str | datetime | Position
 ) -> AsyncIterator[BatchConsumption]:
     """Read a partition of the copy, up to where it ends when the read begins."""
     lanes = Lanes(link.mirrors.environment)

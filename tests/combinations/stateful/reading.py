@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-from logging.handlers import BufferingHandler
 
 from tests.combinations.stateful.kafka_client import GROUP_ID, LATEST
 from tests.combinations.stateful.reference import (
@@ -146,25 +144,23 @@ async def check_replica(trial, handle):
 
 @reader
 async def check_gaps(trial, handle):
-    log = logging.getLogger("woodpecker.streaming")
     for partition in trial.reference.partitions:
         # This moves the start as far as retention wants, and tells the reference.
         await learn_positions(trial, partition)
         for steps_ago in (3, 12, 100):
             tick, offsets = trial.resolve(steps_ago)
-            log.addHandler(heard := BufferingHandler(1000))
+            is_refused = False
             try:
                 await consume(await trial.handle_of(partition), tick)
-            finally:
-                log.removeHandler(heard)
-            is_warned = any("from tick" in one.getMessage() for one in heard.buffer)
+            except wp.OutOfRange:
+                is_refused = True
             removed = partition.entries[offsets[partition.number] : partition.start]
             missed = [one for one in removed if one.state == COMMITTED]
             missed = [one for one in missed if not one.may_have_gone_by_compaction]
-            require(is_warned or not missed, "a reader at a tick is not warned of a gap", missed)
+            require(is_refused or not missed, "a reader at a tick skips a gap", missed)
             may_be_removed = partition.start or any(one.may_expire for one in partition.entries)
-            require(may_be_removed or not is_warned, "a reader is warned without a gap", tick)
-            trial.coverage["warned of a gap"] += is_warned
+            require(may_be_removed or not is_refused, "a reader is refused without a gap", tick)
+            trial.coverage["refused at a gap"] += is_refused
 
 
 @reader

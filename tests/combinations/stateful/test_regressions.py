@@ -24,7 +24,7 @@ CASES = {
     "a group that only a copier has used is still a copy after a restore": (
         "Setup(); Revert(); CopyOffset(); Restore(); CopyOffset()"
     ),
-    "a reader at a tick is warned of a gap after the parent of its log was trimmed": (
+    "a reader at a tick is refused at a gap after the parent of its log was trimmed": (
         "Setup(eager_archive=True, mode='quorum'); Send(how='delete', keys='ab'); DeleteRecords(); "
         "Split(); Read(reader='gaps')"
     ),

@@ -20,6 +20,7 @@ from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel, consume_parts
+from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.client.read.places import StartInput
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
 from woodpecker.streaming.core.access.permissions import Action
@@ -77,9 +78,15 @@ def _effect(again: int, skipped: int) -> str:
 async def _place(part: Channel, to: str) -> Position:
     """Return the position of the first message at or after ``to``."""
     end = await part.read_point(stable=True)
-    async with consume_parts(part, start_of(to, "to"), end=end) as batches:
-        async for batch in batches:
-            return batch[0].position
+    start = start_of(to, "to")
+    try:
+        async with consume_parts(part, start, end=end) as batches:
+            async for batch in batches:
+                return batch[0].position
+    except OutOfRange:
+        if not isinstance(start, Tick):
+            raise
+        return await _place(part, "earliest")  # as the reset itself does
     return end
 
 

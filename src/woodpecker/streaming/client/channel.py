@@ -268,7 +268,7 @@ class Channel(ChannelAdmin):
                 to start with that message, or ``position.after()`` to start after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
                 A timedelta, or a duration such as ``"1h"``, means that long ago. If messages from
-                a ``Tick`` on may have been removed, a warning is logged. For several
+                a ``Tick`` on may have been removed, it raises ``OutOfRange``. For several
                 partitions, pass the result of a reader's ``positions``, or a dict with a start for
                 each partition. Those that it leaves out start at ``"earliest"``.
             end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"``, which is
@@ -674,6 +674,7 @@ class Channel(ChannelAdmin):
             stop=parse_stop(absolute(end, now_us)),
             where=as_where(where),
             ticks=ticks,
+            refuses_gap=True,
         )
 
 

@@ -156,33 +156,42 @@ def test_a_thread_waits_for_a_blocking_reader():
     "idle_s", [0, pytest.param(150, marks=pytest.mark.deep)], ids=["in the log", "in the archive"]
 )
 @on_virtual_time
-async def test_a_reader_at_a_tick_is_warned_of_a_gap_and_of_nothing_else(idle_s, caplog):
-    async def is_warned(start):
-        caplog.clear()
-        assert [one.payload async for one in channel.consume(start, end="tail")][-1] == b"kept"
-        return "'jobs': messages from tick" in caplog.text
+async def test_a_reader_at_a_tick_is_refused_at_a_gap_and_nowhere_else(idle_s):
+    async def is_refused(start):
+        try:
+            found = [one.payload async for one in channel.consume(start, end="tail")]
+        except wp.OutOfRange as error:
+            assert_kept([one.payload async for one in channel.consume(error.earliest, end="tail")])
+            return True
+        assert_kept(found)
+        return False
+
+    def assert_kept(found):
+        assert found[-1] == b"kept"
 
     async with a_channel() as (_, channel), channel.producer() as producer:
         old, missed, kept = [await producer.send(one) for one in (b"old", b"missed", b"kept")]
         await asyncio.sleep(idle_s)
-        assert not await is_warned(wp.Tick(0))
+        assert not await is_refused(wp.Tick(0))
         await channel.trim(kept)
         await asyncio.sleep(idle_s / 10)
         for tick in (0, old.tick + 1, missed.tick):
-            assert await is_warned(wp.Tick(tick))
+            assert await is_refused(wp.Tick(tick))
         for start in (wp.Tick(missed.tick + 1), wp.Tick(kept.tick), timedelta(days=1)):
-            assert not await is_warned(start)
+            assert not await is_refused(start)
 
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_a_reader_is_warned_when_all_evidence_has_expired(caplog):
+async def test_a_reader_is_refused_when_all_evidence_has_expired():
     async with a_channel() as (client, channel), channel.producer() as producer:
         await client.alter_channel("jobs", retention_age_s=60)
         tick = (await producer.send(b"expires")).tick
         await asyncio.sleep(1800)
-        assert [one async for one in channel.consume(wp.Tick(tick), end="tail")] == []
-    assert "may have expired" in caplog.text
+        with pytest.raises(wp.OutOfRange, match="may have expired"):
+            await anext(aiter(channel.consume(wp.Tick(tick))))
+        with pytest.raises(wp.OutOfRange, match="may have expired"):
+            await channel.to_arrow(wp.Tick(tick)).read_all()
 
 
 @on_virtual_time

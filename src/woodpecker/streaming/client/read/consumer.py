@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from woodpecker.codec.kafka_compression import is_installed
 from woodpecker.codec.kafka_records import RecordColumns, read_head
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.connection.failures import ForeignPosition
@@ -68,7 +68,7 @@ class Asked:
     channel: str = ""  # the partition's name, for warnings
     origin: PartitionId | None = None  # for the positions that are handed out
     frames: bool = False  # deliver stored messages as they came, without an object for each
-    warns: bool = True  # log that a start at a tick may have missed messages
+    refuses_gap: bool = False  # fail if a start at a tick may have missed messages
     last: int = 0  # unless 0, all but this many messages at the end of a Kafka batch may be skipped
     whole: bool = False  # join the parts of each batch; not with ``frames`` or ``last``
     steps: bool = False  # with ``whole``: let other tasks run between the parts of a Kafka batch
@@ -170,12 +170,14 @@ class Consumer:
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time
             self._stop = stop_at(frame.tail)
         self.may_have_gap |= frame.may_have_gap
-        if frame.may_have_gap and self._asked.warns:
-            _log.warning(
-                "channel %r: messages from tick %d on may have expired or been trimmed, so reading "
-                "starts at seq %d; resume at a position to get OutOfRange for a gap",
-                self._asked.channel, self._asked.start.value, frame.position.seq,
-            )  # fmt: skip
+        if frame.may_have_gap and self._asked.refuses_gap:
+            text = (
+                f"channel {self._asked.channel!r}: messages from tick {self._asked.start.value} on "
+                f"may have expired or been trimmed; continue at seq {frame.position.seq}, or give "
+                "a date and time to read what is left"
+            )
+            self.end(OutOfRange(text, earliest=frame.position.seq))
+            return
         if self.next is None:
             self.first = frame.position
             self.has_begun.set()

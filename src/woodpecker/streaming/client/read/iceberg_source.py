@@ -131,9 +131,7 @@ class ChannelTopic:
     async def _has_lost_messages(self, info: ChannelInfo) -> bool:
         start = Start(form=StartForm.TICK, value=1)
         stop = stop_at(Position(0))
-        asked = Asked(
-            vcid=info.vcid, start=start, stop=stop, where=ANYTHING, ticks=False, warns=False
-        )
+        asked = Asked(vcid=info.vcid, start=start, stop=stop, where=ANYTHING, ticks=False)
         deliveries = Deliveries(self._lanes.consume(info.pchannel, has_end=True), asked, None)
         try:
             await self._next(deliveries)

@@ -67,7 +67,7 @@ def open_partition(
     asked = Asked(
         vcid=info.vcid, channel=info.name, origin=origin_of(info),
         start=start, stop=stop, where=ANYTHING,
-        ticks=ticks, warns=False, whole=True, is_strict=True,
+        ticks=ticks, whole=True, is_strict=True,
         needs_tombstones_from=needs_tombstones_from,
     )  # fmt: skip
     return Deliveries(lanes.consume(info.pchannel, has_end=stop != NO_STOP), asked, None)
