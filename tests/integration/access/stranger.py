@@ -30,7 +30,7 @@ from woodpecker.server.process import Process, ProcessBase
 from woodpecker.streaming.transport.direct_port import TICKET_BYTES
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
-PATIENCE_S = 60
+PATIENCE_S = 150
 REFLECTION = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
 BLANKS = {
     inspect.IntType: 1, inspect.StrType: "a", inspect.BoolType: False, inspect.BytesType: b"a" * 16,
@@ -104,12 +104,12 @@ async def journal(host, port):
         hello = messages.Hello(version=messages.WIRE_VERSION, client="stranger", nonce=bytes(32))
         request = well_formed(inspect.type_info(kind))
         async with connection(host, port) as (reader, writer):
-            await receive(reader)
             writer.write(frames.encode(hello, 1) + frames.encode(request, 2))
+            # The hello must be answered. A connection that merely timed out would prove nothing.
+            while isinstance(answer := await receive(reader), messages.Challenge | messages.Ping):
+                pass
             with suppress(ConnectionError, asyncio.IncompleteReadError):
-                # Only the hello may be answered, with a refusal, and then the connection must end.
-                while isinstance(answer := await receive(reader), messages.Ping):
-                    pass
+                # After a refusal, the connection must end.
                 if isinstance(answer, messages.RefusedReply):
                     await receive(reader)
                 return True
@@ -175,7 +175,8 @@ async def loopback(host, port):
 async def main(ports):
     protocols = {one.__name__: one for one in (native, kafka, journal, direct, http, loopback)}
     async with asyncio.timeout(PATIENCE_S):
-        return await asyncio.gather(*(protocols[name](*address) for name, *address in ports))
+        # One port at a time, because a server drops a client that is too busy to say hello.
+        return [await protocols[name](*address) for name, *address in ports]
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import json
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, asynccontextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -158,27 +158,41 @@ async def add_user(store):
         await access_of(client).add_key("shop", with_key=True)
 
 
-@pytest.mark.timeout(2 * PATIENCE_S)
-async def test_no_port_serves_a_stranger_unless_the_service_is_open_and_has_no_users(tmp_path):
+@asynccontextmanager
+async def all_servers(directory, *, with_users):
+    """Start every server, and yield the network, the ports and the stores."""
     if reason := why_not():
         pytest.skip(reason)
-    stores = [tmp_path / name for name in {store for store, _, _ in SERVERS.values() if store}]
+    stores = [directory / name for name in {store for store, _, _ in SERVERS.values() if store}]
     for store in stores:
         async with wp.connect(store, background=False):
             pass
+        if with_users:
+            await add_user(store)
     with Network([STRANGER, *SERVERS]) as network, ExitStack() as stack:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(2 * PATIENCE_S):
             started = await asyncio.gather(
-                *(start(stack, network, tmp_path, one) for one in SERVERS)
+                *(start(stack, network, directory, name) for name in SERVERS)
             )
-            ports = dict(zip(SERVERS, started, strict=True))
-            # The open member also shows that every one of these requests is well formed.
-            assert await served(network, ports) == {
-                (OPEN, 7100): REQUESTS["journal"],
-                (OPEN, 7300): REQUESTS["native"],
-                (OPEN, 9092): REQUESTS["kafka"] - PUBLIC["kafka"],
-            }
-            await asyncio.gather(*map(add_user, stores))
-            while (found := await served(network, ports)) and {name for name, _ in found} == {OPEN}:
-                pass  # It has not read the new rules yet.
-            assert found == {}
+            yield network, dict(zip(SERVERS, started, strict=True)), stores
+
+
+@pytest.mark.timeout(3 * PATIENCE_S)
+async def test_no_port_serves_a_stranger_unless_the_service_is_open_and_has_no_users(tmp_path):
+    async with all_servers(tmp_path, with_users=False) as (network, ports, stores):
+        # The open member also shows that every one of these requests is well formed.
+        assert await served(network, ports) == {
+            (OPEN, 7100): REQUESTS["journal"],
+            (OPEN, 7300): REQUESTS["native"],
+            (OPEN, 9092): REQUESTS["kafka"] - PUBLIC["kafka"],
+        }
+        await asyncio.gather(*map(add_user, stores))
+        while (found := await served(network, ports)) and {name for name, _ in found} == {OPEN}:
+            pass  # It has not read the new rules yet.
+        assert found == {}
+
+
+@pytest.mark.timeout(3 * PATIENCE_S)
+async def test_no_port_of_a_server_that_starts_with_users_serves_a_stranger(tmp_path):
+    async with all_servers(tmp_path, with_users=True) as (network, ports, _):
+        assert await served(network, ports) == {}

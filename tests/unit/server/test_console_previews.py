@@ -49,6 +49,7 @@ async def test_the_reset_of_a_subscription_counts_only_messages_that_remain(star
             for to, skipped in (
                 ("earliest", 0),
                 ("2001-01-01T00:00:00Z", 0),
+                ("tick:1", 0),
                 ("latest", 13 - start),
             ):
                 asked = Resetting(name="t", subscription=name, to=to)
