@@ -8,9 +8,11 @@ import time  # noqa: TID251  the requests block a thread of their own, outside a
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from dataclasses import KW_ONLY
 from http import HTTPStatus
 from http.client import HTTPException, IncompleteRead
+from typing import TypeVar
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 from urllib.request import Request
@@ -28,6 +30,8 @@ PAUSES_S = (0.25, 0.5, 1.0)
 LONGEST_PAUSE_S = 5.0
 RESPONSE_BYTES = 16 << 20
 ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
+
+Answer = TypeVar("Answer")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -130,6 +134,7 @@ class RegistryClient:
         self._address = without_login(registry.url).rstrip("/")
         self._tls = _tls_context(registry) if registry.url.startswith("https:") else None
         self._headers = {"Accept": ACCEPT}
+        self._only_topic: str | None = None
         # Generated passwords often contain a slash, at which urlsplit would end the host.
         if login := registry.url.partition("://")[2].rpartition("@")[0]:
             self._headers["Authorization"] = f"Basic {b64encode(unquote_to_bytes(login)).decode()}"
@@ -137,14 +142,35 @@ class RegistryClient:
     def __str__(self) -> str:
         return f"the schema registry at {self._address}"
 
+    def limited_to(self, topic: str) -> RegistryClient:
+        """Return a client that finds only the schemas in the subjects of this topic."""
+        limited = copy(self)
+        limited._only_topic = topic  # noqa: SLF001  a copy of this object
+        return limited
+
     def schema(self, schema_id: int, subject: str | None = None) -> Registered:
         """Return the schema with this id, from the context that has it in ``subject`` if any."""
+        if self._only_topic is not None:
+            return self._schema_of(self._only_topic, schema_id, subject or "")
         path, what = f"/schemas/ids/{schema_id}", f"schema {schema_id}"
         if subject is not None:
             # Producers may name their subjects otherwise, and the login may not cover this one.
             with suppress(NotFound, InvalidRequest):
-                return self._get(f"{path}?subject={quote(subject, safe='')}", what)
-        return self._get(path, what)
+                return self._get(f"{path}?subject={quote(subject, safe='')}", what, Registered)
+        return self._get(path, what, Registered)
+
+    def _schema_of(self, topic: str, schema_id: int, subject: str) -> Registered:
+        """Return a schema of this topic. A foreign one looks the same as a missing one."""
+        path = f"/schemas/ids/{schema_id}/versions?deleted=true&subject={quote(subject, safe='')}"
+        with suppress(NotFound):
+            for use in self._get(path, f"schema {schema_id}", list[Reference]):
+                if _topic_of(use.subject) == topic:
+                    # The id alone could lead to a schema of another context.
+                    return self._version(use.subject, use.version)
+        raise NotFound(
+            f"no subject of {topic!r} has schema {schema_id}, and other schemas need the "
+            "permission to read '*'"
+        )
 
     def referenced_by(self, schema: Registered) -> list[str]:
         """Return the schemas that this one needs, each after those that it needs itself."""
@@ -156,30 +182,33 @@ class RegistryClient:
                 subject, version = _beside(user_subject, reference.subject), reference.version
                 if (subject, version) not in seen:
                     seen.add((subject, version))
-                    path = f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true"
-                    found = self._get(path, f"version {version} of subject {subject!r}")
+                    found = self._version(subject, version)
                     visit(found, subject)
                     texts.append(found.schema)
 
         visit(schema, schema.subject or "")
         return texts
 
-    def _get(self, path: str, what: str) -> Registered:
+    def _version(self, subject: str, version: int) -> Registered:
+        path = f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true"
+        return self._get(path, f"version {version} of subject {subject!r}", Registered)
+
+    def _get(self, path: str, what: str, kind: type[Answer]) -> Answer:
         pauses_s = iter(PAUSES_S)
         while True:
             try:
-                return self._get_once(path, what)
+                return self._get_once(path, what, kind)
             except _PassingError as failure:
                 if (pause_s := next(pauses_s, None)) is None:
                     raise failure.error from None
                 time.sleep(min(max(pause_s, failure.pause_s), LONGEST_PAUSE_S))
 
-    def _get_once(self, path: str, what: str) -> Registered:
+    def _get_once(self, path: str, what: str, kind: type[Answer]) -> Answer:
         request = Request(self._address + path, headers=self._headers)  # noqa: S310  only HTTP(S)
         try:
             try:
                 with open_directly(request, timeout_s=TIMEOUT_S, tls=self._tls) as response:
-                    return msgspec.json.decode(response.read(RESPONSE_BYTES), type=Registered)
+                    return msgspec.json.decode(response.read(RESPONSE_BYTES), type=kind)
             except HTTPError as error:
                 with error:
                     refusal = self._refusal(error.code, error.read(RESPONSE_BYTES), what)
@@ -213,6 +242,11 @@ class RegistryClient:
         if is_busy or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             return Unavailable(f"{text}: try again later")
         return ForeignAnswer(f"{text}: check its URL")
+
+
+def _topic_of(subject: str) -> str:
+    """Return the topic in ``TOPIC-value``, ``TOPIC-key`` or ``TOPIC-RECORD``, in any context."""
+    return re.sub(r"^:\.[^:]*:", "", subject).rpartition("-")[0]
 
 
 def _beside(user: str, subject: str) -> str:

@@ -6,9 +6,11 @@ The messages come from confluent-kafka's serializers, whose own client registers
 import json
 import threading
 from base64 import b64encode
+from collections import Counter
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import cached_property
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.parse import unquote
 
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
@@ -71,7 +73,7 @@ class Registry(HTTPServer):
         self.address = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         self.url = self.address.replace("//", f"//ann:{PASSWORD}@")
         self.pages, self.requests, self.status, self.last_id = {}, [], 200, 0
-        self.failures, self.closing = [], ExitStack()
+        self.failures, self.closing, self.versions = [], ExitStack(), Counter()
 
     @cached_property
     def client(self):
@@ -81,9 +83,12 @@ class Registry(HTTPServer):
 
     def add(self, schema, subject="other"):
         self.last_id += 1
-        found = {**schema, "id": self.last_id, "subject": subject, "version": 1}
+        self.versions[subject] += 1
+        version = {"subject": unquote(subject), "version": self.versions[subject]}
+        found = {**schema, "id": self.last_id, **version}
         self.pages[f"/schemas/ids/{self.last_id}"] = schema
-        self.pages.setdefault(f"/subjects/{subject}/versions/1", found)
+        self.pages[f"/schemas/ids/{self.last_id}/versions"] = [version]
+        self.pages[f"/subjects/{subject}/versions/{version['version']}"] = found
         return found
 
     def head(self, schema, **fields):

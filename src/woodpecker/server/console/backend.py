@@ -84,10 +84,10 @@ class Backend:
     def __init__(self, view: View, runtime: Runtime) -> None:
         self.view = view
         self.runtime = runtime
-        self.decoding = Decoding(view.schema_registry, runtime)
         self.examining = asyncio.Lock()
         self.history = Recorder()
         self.reception = Authenticator(view.gate, runtime, is_remote=view.is_remote)
+        self.decoding = Decoding(view.schema_registry, runtime, self.reception)
         self._shared: dict[str, tuple[float, asyncio.Task[Any]]] = {}
         self._client: StreamingClient | None = None
         self._opening = asyncio.Lock()

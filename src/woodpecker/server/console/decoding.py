@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
-from functools import lru_cache, partial
+from functools import lru_cache
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.schemas.decoder import Decoder, Undecodable, schema_id_of
 from woodpecker.schemas.registry import RegistryClient, SchemaRegistry
+from woodpecker.server.console.login import Authenticator
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.access.permissions import Action
 
 WAIT_S = 2.5
 RETRY_MS = 10_000.0
@@ -22,13 +25,34 @@ KEPT_CHANNELS = 64
 class Decoding:
     """Uses the registry that the server's settings name. Without one, it decodes nothing.
 
-    Attributes:
-        of: returns the decoding for a channel's name. An id can mean another schema in each.
+    A message can name any schema, and the registry sees only the server's login. With a
+    ``reception``, visitors who may not read every channel therefore get only the channel's own.
     """
 
-    def __init__(self, registry: SchemaRegistry | None, runtime: Runtime) -> None:
-        client = None if registry is None else RegistryClient(registry)
-        self.of = lru_cache(KEPT_CHANNELS)(partial(ChannelDecoding, client, runtime))
+    def __init__(
+        self,
+        registry: SchemaRegistry | None,
+        runtime: Runtime,
+        reception: Authenticator | None = None,
+    ) -> None:
+        self._client = None if registry is None else RegistryClient(registry)
+        self._runtime = runtime
+        self._reception = reception
+        self._kept = lru_cache(KEPT_CHANNELS)(self._create)
+
+    def of(self, channel: str) -> ChannelDecoding:
+        """Return the current visitor's decoding of a channel. An id can mean another schema in each."""
+        if self._client is None or self._reception is None or self._reception.reads_everything():
+            return self._kept(channel, None)
+        topic = possible_topic(channel)
+        may_read_topic = topic and self._reception.allows(Action.READ, topic)
+        return self._kept(channel, topic if may_read_topic else channel)
+
+    def _create(self, channel: str, only_topic: str | None) -> ChannelDecoding:
+        client = self._client
+        if client is not None and only_topic is not None:
+            client = client.limited_to(only_topic)
+        return ChannelDecoding(client, self._runtime, only_topic or channel)
 
 
 class ChannelDecoding:

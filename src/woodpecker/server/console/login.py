@@ -286,17 +286,21 @@ class Authenticator:
         if token and not _is_oauth_token(token) and self.logins.find(token) is None:
             raise AccessDenied(LOGIN, self._find_gate().how)
 
+    def reads_everything(self) -> bool:
+        """Return whether ``VISITOR`` may read every channel."""
+        gate = self._find_gate()
+        return gate.is_open or gate.reads_everything(VISITOR.get())
+
     def check_reads_everything(self, log: str) -> None:
         """Check that ``VISITOR`` may read every channel, as reading a log of the service requires.
 
         Raises: AccessDenied.
         """
-        gate, visitor = self._find_gate(), VISITOR.get()
-        if not gate.is_open and not gate.reads_everything(visitor):
+        if not self.reads_everything():
             text = (
                 f"log {log!r} contains data of all channels, so it needs the permission to read '*'"
             )
-            gate.note("read log", log, visitor, text)
+            self._find_gate().note("read log", log, VISITOR.get(), text)
             raise AccessDenied(str(ErrorCode.DENIED), text)
 
     def note(self, what: str, name: str, visitor: Visitor) -> None:
