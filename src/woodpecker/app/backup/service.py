@@ -30,8 +30,8 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
-from woodpecker.streaming.core.access.acls import GROUP
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.names import GROUP
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.core.backup.extracting import add_empty, empty_fold
 from woodpecker.streaming.core.backup.history import term_after_restore
