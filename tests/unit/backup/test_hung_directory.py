@@ -52,13 +52,18 @@ async def hanging(root, call, name):
         read = mount.guard("read", io.FileIO.read)
         write = mount.guard("write", io.FileIO.write)
 
-    def open_file(path, mode, **_):
-        return File(path, mode)
+    def open_file(path, mode, opener=None, **_):
+        return File(path, mode, opener=opener)
+
+    def open_below_root(path, *args, real=open, **kwargs):
+        is_below = str(path).startswith(str(root))
+        return (mount.guard("open", open_file) if is_below else real)(path, *args, **kwargs)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("woodpecker.runtime.file_pool.TICK_S", 0.002)
         patch.setattr("woodpecker.runtime.file_pool.LIMIT_TICKS", 10**6)
         patch.setattr(Path, "open", mount.guard("open", open_file))
+        patch.setattr("builtins.open", open_below_root)
         for one in ("stat", "lstat", "mkdir", "unlink"):
             patch.setattr(os, one, mount.guard(one, getattr(os, one)))
         try:
@@ -115,5 +120,5 @@ async def test_the_checks_of_a_new_place_end(tmp_path):
 async def test_doctor_ends(tmp_path, monkeypatch):
     monkeypatch.setattr("woodpecker.streaming.auth.issuer_settings.configured", lambda _: ())
     config = SimpleNamespace(text=lambda _: None)
-    async with hanging(tmp_path, "lstat", "store"):
-        await examine(SimpleNamespace(store=str(tmp_path / "store"), config=config))
+    async with hanging(tmp_path, "stat", "store"):
+        await examine(SimpleNamespace(has_store=True, store=str(tmp_path / "store"), config=config))

@@ -77,7 +77,8 @@ def test_a_round_leaves_half_the_headroom_to_moves_unless_it_finishes_a_segment(
     assert disk_space.may_begin_round(disk(70), 2 * MIB, 250 * MIB)
     assert not disk_space.may_begin_round(disk(65), 2 * MIB, 250 * MIB)
     assert disk_space.may_begin_round(disk(65), 2 * MIB, 50 * MIB)
-    assert [disk_space.may_copy(disk(30), 16 * MIB, kind) for kind in Copy] == [True, False, False]
+    allowed = [kind for kind in Copy if disk_space.may_copy(disk(30), 16 * MIB, kind)]
+    assert allowed == [Copy.REWRITE]
 
 
 def test_the_emptiest_objects_that_fit_are_rewritten_once_nothing_awaits_deletion():

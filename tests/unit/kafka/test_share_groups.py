@@ -86,7 +86,7 @@ async def test_a_new_partition_of_a_native_queue_gets_its_settings_and_loses_not
         channel = await service.native.open_channel("t")
         async with channel.subscribe("g", shared=True, dead_letters="dead", ordered="key"):
             pass
-        await service.context.topics.grow("t", 2)
+        await service.native.alter_channel("t", partitions=2, force=True)
         await client.produce("t", batch(b"early"), 1)
         await Sharer(client).heartbeat()
         assert await progress(client) == [(0, 1), (0, 1)]

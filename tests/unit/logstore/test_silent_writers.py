@@ -80,7 +80,8 @@ async def test_every_replica_shows_the_last_entry_of_a_dead_writer(misses) -> No
     async with a_fleet(*NODES) as fleet:
         log = await dead_writer(fleet, misses=misses)
         await fleet.settle(1_000)
-        assert await payloads(log) == [b"one"]
+        # A read to the end would confirm the last entry itself.
+        assert shown(fleet, *NODES) == [0, 0, 0]
         await fleet.settle(TARGET_MS - 1_000)
         assert shown(fleet, *NODES) == [1, 1, 1]
         assert await payloads(log) == [b"one", b"two"]

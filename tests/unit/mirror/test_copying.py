@@ -304,7 +304,9 @@ async def test_a_forced_promotion_ends_a_copier_whose_source_is_gone():
 
 @on_virtual_time
 async def test_a_plan_names_what_cannot_be_copied_and_creates_nothing():
-    async with a_pair({"confluent.tier.enable": "true"}) as pair:
+    async with a_pair() as pair:
+        # The source stands for another vendor's cluster, and would refuse this on its port.
+        await pair.source.context.topics.configure("t", {"confluent.tier.enable": "true"})
         await pair.there.produce("t", batch(b"0", b"1"))
         for side in (pair.here, pair.there):
             await side.create("taken")

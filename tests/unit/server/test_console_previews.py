@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
-from tests.unit.kafka.test_fetch import delete_records
 from tests.unit.kafka.test_group_admin import admin_of, commit
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.server.console import changes
 from woodpecker.server.console.asked import Resetting, ResettingGroup
+from woodpecker.streaming.node.read.moving_starts import delete_below
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -28,7 +28,9 @@ async def a_trimmed_topic(start):
                 pass
         for index, count in ((0, 5), (0, 5), (1, 3)):
             await client.produce("t", batch(*[b"x"] * count), index)
-        await delete_records(client, 0, start)
+        # Only DeleteRecords cuts within a batch, and it would stop at the subscriptions.
+        part = await service.context.partitions.open("t", 0)
+        assert await delete_below(part._leader, part.vcid, start) == start
         yield service
 
 

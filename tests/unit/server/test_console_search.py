@@ -61,7 +61,8 @@ def numbers_in(pages):
 
 async def test_messages_have_the_ids_that_consumers_see(tmp_path):
     async with reading(tmp_path) as (channel, read):
-        shown = {one.id for page in await pages_of(read, start="earliest") for one in page.messages}
+        pages = await pages_of(read, all_partitions=True, start="earliest")
+        shown = {one.id for page in pages for one in page.messages}
         assert shown == {one.id async for one in channel.consume(end="tail")}
         assert len(shown) == 120
 

@@ -95,7 +95,8 @@ def test_the_blocking_api_tells_an_exception_from_a_clean_close():
         with channel.producer() as producer:
             producer.send(b"bad")
         for _ in range(2):
-            with worker(channel, max_deliveries=2) as jobs:
+            # A job that is dropped counts as dead at once, and a letter only when it is written.
+            with worker(channel, max_deliveries=2, dead_letters="") as jobs:
                 next(jobs)
         assert channel.describe_queue("w").dead == 0
         with suppress(Crash), worker(channel) as jobs:

@@ -17,6 +17,7 @@ from tests.compatibility.golden.catalog_samples import (
     RESTORED_LOG,
     TOPIC_DEFAULTS,
 )
+from tests.compatibility.golden.samples import ACCESS_NOTE
 from tests.compatibility.golden.split_samples import LAYOUT
 
 from woodpecker.core.passes import key_text
@@ -109,6 +110,7 @@ SAMPLES = [
     RESTORED_LOG,
     ISSUER_KEYS,
     SettingsNote(),
+    ACCESS_NOTE,
     StampRecord(number=1, token="a"),
     EXPIRY,
 ]
@@ -219,7 +221,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of later records are in tests/compatibility/golden.
-    for line, record in zip(lines, SAMPLES[:-11], strict=True):
+    for line, record in zip(lines, SAMPLES[:-12], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 

@@ -109,9 +109,9 @@ async def test_a_queue_starts_within_a_batch_or_a_transaction(source):
 
 @SOURCES
 @on_virtual_time
-async def test_filtered_and_trimmed_messages_count_as_finished(source):
+async def test_a_queue_without_a_hold_finishes_filtered_and_trimmed_messages(source):
     async with a_channel(**settings_for(source)) as (cluster, initial, producing):
-        await open_queue(initial, where=Where(key=b"k"))
+        await open_queue(initial, where=Where(key=b"k"), holds=False)
         sent = await producing.put(b"0", b"1", b"2", b"3", b"4", keys=[b"k", b"k", b"", b"k", b""])
         await producing.put(b"5", b"6", keys=[b"k", b"k"])
         member = await moved_to(source, cluster, initial)

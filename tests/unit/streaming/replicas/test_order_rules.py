@@ -73,7 +73,12 @@ def test_a_copy_is_lost_if_its_partition_is_gone_or_has_passed_its_read_point(
     [([5], False), ([5, 3, 4], False), ([5, 5], False), ([5, 6], True), ([5, 3, 6, 4], True)],
 )
 def test_a_channel_has_grown_if_a_partition_is_younger_than_the_first(created_ticks, has_grown):
-    assert rules.has_grown(created_ticks) is has_grown
+    assert rules.has_grown(0, created_ticks) is has_grown
+
+
+def test_a_stored_number_of_partitions_counts_instead_of_their_ages():
+    assert not rules.has_grown(2, [5, 6])
+    assert rules.has_grown(2, [5, 3, 4])
 
 
 A, B = {b"a"}, {b"b"}
