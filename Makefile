@@ -191,7 +191,7 @@ kill: $(DEV)
 	@$(FAULTS) partition --minutes 10 || test $$? = 3  # exit code 3: this machine cannot run the test
 
 counts: $(DEV)
-	@$(BIN)/python -m tests.costs.counts $(ARGS)
+	@$(BIN)/python -m benchmarks.counts $(ARGS)
 
 check: lint lint-macos
 	@$(BIN)/python -m pytest -q tests/architecture tests/docs
@@ -226,7 +226,7 @@ $(PEERS): | $(DEV)
 	@$(PIP) install --quiet $(PINS) --target $@ pulsar-client 'redis[hiredis]' $(OR_SAY_PIP)
 
 figures: $(DEV) $(PEERS)
-	@$(BIN)/python -m tests.costs.figures $(ARGS)
+	@$(BIN)/python -m benchmarks.figures $(ARGS)
 
 manifests: $(DEV)
 	@$(BIN)/python -m tests.docs.manifests

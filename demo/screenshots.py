@@ -23,6 +23,8 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, ShareConsumer
 from playwright.async_api import Page, async_playwright, expect
+from tests.kit.servers.certificates import Certificates, make_certificates
+from tests.kit.servers.member import MemberNode
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of, connect
@@ -31,8 +33,6 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.write.producer import Producer as NativeProducer
 from woodpecker.streaming.core.access.grants import Grant, Right
-from woodpecker.testing.servers.certificates import Certificates, make_certificates
-from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host
 
 DOCS = Path(__file__).parents[1] / "docs"

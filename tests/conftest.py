@@ -21,9 +21,9 @@ import hypothesis
 import pytest
 import typer
 
-from woodpecker.host.buffer_pool import BUFFERS, OVERWRITE_VARIABLE
-from woodpecker.host.programs import ProgramMissing
-from woodpecker.runtime.forks import import_grpc
+from woodpecker.base.host.buffer_pool import BUFFERS, OVERWRITE_VARIABLE
+from woodpecker.base.host.programs import ProgramMissing
+from woodpecker.base.runtime.forks import import_grpc
 
 if TYPE_CHECKING:
     from woodpecker.testing.servers.minio import MinioServer

@@ -7,10 +7,10 @@ import random
 from contextlib import asynccontextmanager, suppress
 from functools import cache
 
-from woodpecker.host.buffer_pool import BUFFERS
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.local import LARGE_BYTES, LocalObjectStore
-from woodpecker.storage.names import BulkLength
+from woodpecker.base.host.buffer_pool import BUFFERS
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage.local import LARGE_BYTES, LocalObjectStore
+from woodpecker.log.storage.names import BulkLength
 
 MIB = 1 << 20
 WAYS = ("pooled", "stream", "bytes")

@@ -1,7 +1,7 @@
 """Makes a store look as if an earlier release had created it."""
 
 from woodpecker.app.store.marker import store_at
-from woodpecker.codec import keys, records
+from woodpecker.log.formats import keys, records
 
 
 async def use_older_marker(objects):

@@ -21,7 +21,7 @@ RULES = "unit/streaming/core/test_restoring.py"
 REPAIR = f"{RULES} unit/*/test_repair*.py simulation/test_rewind.py simulation/test_old_service.py"
 BACKUPS = f"{RULES} unit/backup/test_place*.py property/test_*_histories.py"
 TRANSACTIONS = "unit/streaming/core/test_txn_limits.py unit/kafka/test_transaction*.py"
-POOLED = "unit/kafka/test_pooled_frames.py unit/storage/test_local_large.py"
+POOLED = "unit/kafka/test_pooled_frames.py unit/log/storage/test_local_large.py"
 
 # Each has its tests, its file, the right code and the wrong one.
 BUGS = {
@@ -52,19 +52,19 @@ BUGS = {
         ARCHIVE, "streaming/node/archive/compactor.py",
         "min(pending.clean_offset, run[-1].end_offset)", "pending.clean_offset",
     ),
-    "buffer_released_early": (POOLED, "host/buffer_pool.py", "if _has_views(buffer):", "if False:"),
+    "buffer_released_early": (POOLED, "base/host/buffer_pool.py", "if _has_views(buffer):", "if False:"),
     "buffer_released_under_a_thread": (
-        "unit/storage/test_local_large.py", "host/buffer_pool.py",
+        "unit/log/storage/test_local_large.py", "base/host/buffer_pool.py",
         "if _has_views(buffer):", "if _has_views(buffer) and buffer.asked_bytes < 4 << 20:",
     ),
     "buffer_shows_its_unwritten_part": (
-        POOLED, "storage/local_large.py", "min(done, end - begin)]", "end - begin]",
+        POOLED, "log/storage/local_large.py", "min(done, end - begin)]", "end - begin]",
     ),
     "repair_reopens_an_ended_log": (
-        REPAIR, "app/repair/rebuilding.py", "ended=register.ended", "ended=manifest.ended",
+        REPAIR, "tools/repair/rebuilding.py", "ended=register.ended", "ended=manifest.ended",
     ),
     "repair_overlooks_one_lost_entry": (
-        REPAIR, "app/repair/rebuilding.py", "next_seq < known:", "next_seq < known - 1:",
+        REPAIR, "tools/repair/rebuilding.py", "next_seq < known:", "next_seq < known - 1:",
     ),
     "repair_forgets_a_split_that_only_its_child_knows": (
         REPAIR, "streaming/core/backup/repairing.py", " or logs[one.cession.child].is_used", "",
@@ -76,7 +76,7 @@ BUGS = {
         BACKUPS, "streaming/core/backup/restoring.py", " or name not in copies[store].objects", "",
     ),
     "verify_blames_only_the_newest_backup": (
-        BACKUPS, "app/backup/upkeep.py", "users[chunk] |= 1", "users[chunk] = 1",
+        BACKUPS, "tools/backup/upkeep.py", "users[chunk] |= 1", "users[chunk] = 1",
     ),
     "late_write_reopens_a_transaction": (
         TRANSACTIONS, "streaming/core/txn/participant.py", "number > closed", "number >= closed",

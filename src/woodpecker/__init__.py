@@ -15,13 +15,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from woodpecker import blocking, streaming
     from woodpecker.app.client import connect
-    from woodpecker.client.batch import Batch
-    from woodpecker.client.client import Client
-    from woodpecker.client.cursor import Cursor
-    from woodpecker.client.entry import Entry
-    from woodpecker.client.log import Log
-    from woodpecker.client.replica import Replica
-    from woodpecker.client.writer import LogWriter
     from woodpecker.errors import (
         Aborted,
         AlreadyExists,
@@ -40,9 +33,16 @@ if TYPE_CHECKING:
         Unavailable,
         WoodpeckerError,
     )
-    from woodpecker.schemas.registry import SchemaRegistry
+    from woodpecker.log.client import Client
+    from woodpecker.log.cursor import Cursor
+    from woodpecker.log.entry import Entry
+    from woodpecker.log.handle import Log
+    from woodpecker.log.read.batch import Batch
+    from woodpecker.log.replicas.replica import Replica
+    from woodpecker.log.write.writer import LogWriter
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.core.values import Position, Where
+    from woodpecker.tables.schemas.registry import SchemaRegistry
 
 __version__ = "0.7.0.dev0"
 
@@ -85,16 +85,16 @@ __all__ = [
 ]
 
 _HOMES = {
-    "Batch": "woodpecker.client.batch",
-    "Client": "woodpecker.client.client",
-    "Cursor": "woodpecker.client.cursor",
-    "Entry": "woodpecker.client.entry",
-    "Log": "woodpecker.client.log",
-    "LogWriter": "woodpecker.client.writer",
+    "Batch": "woodpecker.log.read.batch",
+    "Client": "woodpecker.log.client",
+    "Cursor": "woodpecker.log.cursor",
+    "Entry": "woodpecker.log.entry",
+    "Log": "woodpecker.log.handle",
+    "LogWriter": "woodpecker.log.write.writer",
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
-    "Replica": "woodpecker.client.replica",
-    "SchemaRegistry": "woodpecker.schemas.registry",
+    "Replica": "woodpecker.log.replicas.replica",
+    "SchemaRegistry": "woodpecker.tables.schemas.registry",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
     "Where": "woodpecker.streaming.core.values",

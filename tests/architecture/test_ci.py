@@ -37,7 +37,7 @@ def test_ci_imports_every_file_with_postponed_tests():
 
 
 def test_a_postponed_test_runs_in_the_deep_tier_and_when_its_path_is_named():
-    folder = "tests/unit/codec"
+    folder = "tests/unit/log/formats"
     unnamed = "-o", f"testpaths={folder}"
     named, fast = collected("--tier=fast", folder), collected("--tier=fast", *unnamed)
     assert fast < named

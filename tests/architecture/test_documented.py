@@ -12,7 +12,7 @@ from tests.architecture.source import Module, modules
 import woodpecker
 from woodpecker import errors
 
-CORES = ("woodpecker.core", "woodpecker.streaming.core")
+CORES = ("woodpecker.log.rules", "woodpecker.streaming.core")
 
 
 @pytest.mark.parametrize("error", errors.ALL_ERRORS, ids=lambda error: error.__name__)

@@ -16,35 +16,35 @@ BANNED_IN_PURE_CODE = {
 }  # fmt: skip
 
 PURE = (
-    "woodpecker.core", "woodpecker.codec", "woodpecker.errors", "woodpecker.streaming.core",
+    "woodpecker.log.rules", "woodpecker.log.formats", "woodpecker.errors", "woodpecker.streaming.core",
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
-    "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
-    "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
+    "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.streaming.codec.kafka_compression",
+    "woodpecker.kafka.ports", "woodpecker.streaming.codec.kafka_records", "woodpecker.kafka.wire",
     "woodpecker.kafka.group_ports", "woodpecker.kafka.transaction_ports",
-    "woodpecker.mirror.core", "woodpecker.iceberg.core", "woodpecker.lazy_dataclasses",
+    "woodpecker.tools.mirror.core", "woodpecker.tables.iceberg.core", "woodpecker.base.lazy_dataclasses",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
 THIRD_PARTY = {
     "woodpecker": set[str](),
-    "woodpecker.core": {"msgspec"},
-    "woodpecker.client": {"msgspec"},
-    "woodpecker.arrow": {"msgspec", "pyarrow"},
-    "woodpecker.iceberg": {"msgspec", "pyarrow", "pyiceberg"},
-    "woodpecker.client.arrow_source": {"pyarrow"},
+    "woodpecker.log.rules": {"msgspec"},
+    "woodpecker.log": {"msgspec"},
+    "woodpecker.tables.arrow": {"msgspec", "pyarrow"},
+    "woodpecker.tables.iceberg": {"msgspec", "pyarrow", "pyiceberg"},
+    "woodpecker.log.read.arrow_source": {"pyarrow"},
     "woodpecker.streaming.client.read.arrow_source": {"pyarrow"},
     "woodpecker.blocking.arrow": {"pyarrow"},
     "woodpecker.cli.common.table_output": {"pyarrow"},
     "woodpecker.bench.tables": {"msgspec", "pyarrow"},
-    "woodpecker.logstore": {"msgspec"},
-    "woodpecker.codec": {"xxhash", "msgspec", "zstandard"},
+    "woodpecker.log.journal": {"msgspec"},
+    "woodpecker.log.formats": {"xxhash", "msgspec", "zstandard"},
     "woodpecker.config": {"msgspec"},
-    "woodpecker.storage.cloud": {"obstore"},
-    "woodpecker.metadata.etcd": {"grpc", "google"},
-    "woodpecker.segments": {"msgspec", "xxhash"},
-    "woodpecker.codec.kafka_compression": {"cramjam", "crc32c", "zstandard"},
+    "woodpecker.log.storage.cloud": {"obstore"},
+    "woodpecker.log.metadata.etcd": {"grpc", "google"},
+    "woodpecker.log.segments": {"msgspec", "xxhash"},
+    "woodpecker.streaming.codec.kafka_compression": {"cramjam", "crc32c", "zstandard"},
     "woodpecker.observability.prometheus": {"prometheus_client"},
-    "woodpecker.logstore.metrics": {"prometheus_client"},
+    "woodpecker.log.journal.metrics": {"prometheus_client"},
     "woodpecker.observability.otel": {"opentelemetry"},
     "woodpecker.bench": {"obstore", "localbucket"},
     "woodpecker.streaming.auth.issuer": {"msgspec"},
@@ -57,11 +57,11 @@ THIRD_PARTY = {
     "woodpecker.streaming.client.queues.worker": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
-    "woodpecker.kafka.topic_matching": {"re2"},
-    "woodpecker.mirror": {"msgspec"},
-    "woodpecker.mirror.msk": {"aws_msk_iam_sasl_signer", "botocore"},
-    "woodpecker.schemas": {"msgspec"},
-    "woodpecker.rpc": {"msgspec"},
+    "woodpecker.kafka.groups.topic_matching": {"re2"},
+    "woodpecker.tools.mirror": {"msgspec"},
+    "woodpecker.tools.mirror.msk": {"aws_msk_iam_sasl_signer", "botocore"},
+    "woodpecker.tables.schemas": {"msgspec"},
+    "woodpecker.log.rpc": {"msgspec"},
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection", "msgspec"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},
     "woodpecker.server": {"msgspec", "prometheus_client"},
@@ -72,10 +72,10 @@ THIRD_PARTY = {
 }  # fmt: skip
 
 ADAPTERS = {
-    "woodpecker.storage": ("memory", "local", "cloud", "through_nodes"),
-    "woodpecker.metadata": ("memory", "sqlite", "etcd", "objects"),
-    "woodpecker.segments": ("file", "object", "quorum"),
-    "woodpecker.rpc": ("tcp",),
+    "woodpecker.log.storage": ("memory", "local", "cloud", "through_nodes"),
+    "woodpecker.log.metadata": ("memory", "sqlite", "etcd", "objects"),
+    "woodpecker.log.segments": ("file", "object", "quorum"),
+    "woodpecker.log.rpc": ("tcp",),
     "woodpecker.streaming.transport": ("grpc", "memory"),
 }
 
@@ -159,7 +159,7 @@ def test_adapters_do_not_import_each_other() -> None:
 def test_only_the_simulators_command_imports_the_test_kit() -> None:
     allowed = (
         "woodpecker.testing",
-        "woodpecker.cli.dev.sim",
+        "tests.kit.sim.__main__",
         "woodpecker.cli.dev.kafka",
         "woodpecker.bench.servers",
         "woodpecker.bench.company",
@@ -198,7 +198,7 @@ print(",".join(sorted(loaded)), "|", ",".join(ours))
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("package", "some"),
-    [("woodpecker.core", "manifest"), ("woodpecker.streaming.core", "values")],
+    [("woodpecker.log.rules", "manifest"), ("woodpecker.streaming.core", "values")],
 )
 def test_loading_a_core_loads_nothing_impure(package: str, some: str) -> None:
     """What a file does not import may still come through another: look at what is really loaded."""

@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 from tests.architecture.source import modules
 
-from woodpecker.core.text import counted
+from woodpecker.base.text import counted
 
 NOUNS = re.compile(
     r" (batches|channels|consumers|entries|groups|journals|logs|members|messages|nodes|objects"

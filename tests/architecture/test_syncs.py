@@ -1,4 +1,4 @@
-"""Every sync goes through ``host/syncs.py``, because the usual calls are too weak on macOS."""
+"""Every sync goes through ``base/host/syncs.py``, because the usual calls are too weak on macOS."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from tests.architecture.source import modules
 
 # Each way of syncing, with the only module that may use it.
 OWNERS = {
-    "fsync": "woodpecker.host.syncs",
-    "fdatasync": "woodpecker.host.syncs",
-    "F_FULLFSYNC": "woodpecker.host.syncs",
+    "fsync": "woodpecker.base.host.syncs",
+    "fdatasync": "woodpecker.base.host.syncs",
+    "F_FULLFSYNC": "woodpecker.base.host.syncs",
     # ``DataFile.sync`` relies on this flag only on Linux.
-    "O_DSYNC": "woodpecker.host.direct_file",
+    "O_DSYNC": "woodpecker.log.disk.direct_file",
     **dict.fromkeys(["O_SYNC", "RWF_DSYNC", "RWF_SYNC", "F_BARRIERFSYNC", "msync", "syncfs"]),
 }
 

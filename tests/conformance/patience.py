@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.storage.url import parse_store_url
 
 
 def patient_settings(url, **options):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 
 
 class SteppedRuntime(SystemRuntime):

@@ -6,10 +6,10 @@ import os
 import random
 
 import pytest
+from tests.kit.conformance.disk import DiskSuite
 
-from woodpecker.host.direct_file import DataFile
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.testing.conformance.disk import DiskSuite
+from woodpecker.log.disk.direct_file import DataFile
+from woodpecker.log.journal.disk_files import DirectoryDisk
 from woodpecker.testing.sim_disk import SimDisk
 
 

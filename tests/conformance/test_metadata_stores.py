@@ -9,19 +9,19 @@ from typing import ClassVar
 import pytest
 from tests.conformance.patience import patient_settings
 from tests.conformance.stepped import SteppedRuntime
+from tests.kit.conformance.metadata_store import MetadataStoreSuite
+from tests.kit.servers.etcd import EtcdCluster
 
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Conflict
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
-from woodpecker.metadata.etcd import EtcdMetadata
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
-from woodpecker.metadata.objects import ObjectMetadata
-from woodpecker.metadata.sqlite import SqliteMetadata
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.local import LocalObjectStore
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.testing.conformance.metadata_store import MetadataStoreSuite
-from woodpecker.testing.servers.etcd import EtcdCluster
+from woodpecker.log.metadata.etcd import EtcdMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.objects import ObjectMetadata
+from woodpecker.log.metadata.sqlite import SqliteMetadata
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 
 RUNTIME = SystemRuntime()
 

@@ -9,23 +9,23 @@ from typing import ClassVar
 
 import pytest
 import pytest_asyncio
+from tests.kit.servers.etcd import EtcdCluster
 
-from woodpecker.core.manifest import Manifest
-from woodpecker.core.membership import Load, NodeState
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Conflict
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.etcd import EtcdMetadata
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.node_session import NodeSession
-from woodpecker.metadata.nodes import NodeDirectory
-from woodpecker.metadata.objects import ObjectMetadata
-from woodpecker.metadata.sqlite import SqliteMetadata
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.local import LocalObjectStore
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.testing.servers.etcd import EtcdCluster
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.etcd import EtcdMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.metadata.nodes import NodeDirectory
+from woodpecker.log.metadata.objects import ObjectMetadata
+from woodpecker.log.metadata.sqlite import SqliteMetadata
+from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.membership import Load, NodeState
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 
 RUNTIME = SystemRuntime()
 LOG = Manifest(name="orders", log_id="0" * 32, created_at_ms=0)

@@ -9,21 +9,21 @@ from typing import ClassVar
 import pytest
 import pytest_asyncio
 from tests.conformance.patience import patient_settings
-
-from woodpecker.errors import NotFound, Unavailable
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.local import LocalObjectStore
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.testing.conformance.object_store import (
+from tests.kit.conformance.object_store import (
     KEY,
     CreatingStoreSuite,
     ObjectStoreSuite,
     listing,
 )
-from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
-from woodpecker.testing.servers.forbidding import ForbiddingProxy
-from woodpecker.testing.servers.gcs import GcsServer
+from tests.kit.servers.azurite import AzuriteServer, install_azurite
+from tests.kit.servers.forbidding import ForbiddingProxy
+from tests.kit.servers.gcs import GcsServer
+
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.errors import NotFound, Unavailable
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 
 RUNTIME = SystemRuntime()
 # Woodpecker deletes only the records of expired broadcasts from a bucket, and allows for this there.

@@ -11,16 +11,16 @@ from dataclasses import replace
 
 import pytest
 from tests.conformance.patience import patient_settings
+from tests.kit.conformance.object_store import listing, read
+from tests.kit.servers.fault_proxy import FaultProxy, answer_error
 
 import woodpecker as wp
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage import cloud, cloud_config
+from woodpecker.log.storage.cloud import CHECKED_BYTES, CloudObjectStore
+from woodpecker.log.storage.instrumented import InstrumentedStore
 from woodpecker.observability.base import Observer
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage import cloud, cloud_config
-from woodpecker.storage.cloud import CHECKED_BYTES, CloudObjectStore
-from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.testing.conformance.object_store import listing, read
-from woodpecker.testing.servers.fault_proxy import FaultProxy, answer_error
 
 pytestmark = pytest.mark.integration
 

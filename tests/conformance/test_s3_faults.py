@@ -8,8 +8,12 @@ import sys
 
 import pytest
 from tests.conformance.patience import patient_settings
+from tests.kit.conformance.object_store import listing, read, stream
+from tests.kit.servers.fault_proxy import Fault, FaultProxy, FaultRule
+from tests.kit.servers.rclone import RcloneServer
 from tests.processes import clean_env, running_async
 
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -18,11 +22,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.testing.conformance.object_store import listing, read, stream
-from woodpecker.testing.servers.fault_proxy import Fault, FaultProxy, FaultRule
-from woodpecker.testing.servers.rclone import RcloneServer
+from woodpecker.log.storage.cloud import CloudObjectStore
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 pytestmark = pytest.mark.integration
@@ -246,9 +246,9 @@ async def test_the_server_keeps_acknowledged_objects_over_a_kill(tmp_path):
 
 EXIT_RIGHT_AFTER_A_REQUEST = """
 import asyncio, sys
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.url import parse_store_url
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.url import parse_store_url
 
 async def main():
     store = CloudObjectStore(parse_store_url(sys.argv[1], first_timeout_ms=60_000), SystemRuntime())

@@ -9,21 +9,21 @@ import random
 
 import pytest
 import pytest_asyncio
-from tests.unit.segments.quorum_kit import FakeCluster
+from tests.kit.conformance.segment_store import SegmentStoreSuite
+from tests.unit.log.segments.quorum_kit import FakeCluster
 
-from woodpecker.codec.messages import Request, Tell
-from woodpecker.core.keeping import FORGET_ALL
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.rpc.base import Responder
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.segments.file.store import FileSegments
-from woodpecker.segments.object.store import ObjectSegments
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.local import LocalObjectStore
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.url import parse_store_url
-from woodpecker.testing.conformance.segment_store import SegmentStoreSuite
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.messages import Request, Tell
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.log.rpc.base import Responder
+from woodpecker.log.rules.keeping import FORGET_ALL
+from woodpecker.log.segments.file.store import FileSegments
+from woodpecker.log.segments.object.store import ObjectSegments
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.testing.sim_disk import SimDisk
 
 RUNTIME = SystemRuntime()
@@ -62,7 +62,7 @@ class TestObjectOnS3(SegmentStoreSuite):
 
 
 class TestQuorumOnSmallNodes(SegmentStoreSuite):
-    """On nodes that are little more than ``core/replica.py``."""
+    """On nodes that are little more than ``log/rules/replica.py``."""
 
     lags = True
 

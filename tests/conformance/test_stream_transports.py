@@ -8,18 +8,18 @@ import socket
 import typing
 
 import pytest
+from tests.kit.conformance import stream_samples as samples
+from tests.kit.conformance import work_samples
+from tests.kit.conformance.stream_transport import StreamTransportSuite
+from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
 from woodpecker.streaming import frames, ports, work_frames
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.conformance import stream_samples as samples
-from woodpecker.testing.conformance import work_samples
-from woodpecker.testing.conformance.stream_transport import StreamTransportSuite
-from woodpecker.testing.servers.certificates import make_certificates
 
 
 class MemoryPlace:

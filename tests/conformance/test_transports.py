@@ -5,13 +5,13 @@ from __future__ import annotations
 import socket
 
 import pytest
+from tests.kit.conformance.transport import MIB, TransportSuite
+from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp import TcpTransport, serve
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.testing.conformance.transport import MIB, TransportSuite
-from woodpecker.testing.servers.certificates import make_certificates
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
+from woodpecker.log.rpc.settings import WireSettings
+from woodpecker.log.rpc.tcp import TcpTransport, serve
 from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 
 

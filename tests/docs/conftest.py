@@ -14,7 +14,7 @@ import pytest
 from tests.docs.pages import ROOT
 from tests.processes import spawn
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 
 class Shell:

@@ -7,7 +7,7 @@ import subprocess
 
 from tests.docs.deploy_files import DEPLOY
 
-from woodpecker.host.programs import ProgramMissing, find_program
+from woodpecker.base.host.programs import ProgramMissing, find_program
 
 CHART = DEPLOY / "helm/woodpecker"
 MANIFESTS = sorted((DEPLOY / "kubernetes").glob("*.yaml"))

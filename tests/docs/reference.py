@@ -18,8 +18,8 @@ from functools import cache
 from pathlib import Path
 
 from woodpecker import errors
-from woodpecker.core.manifest import Options
-from woodpecker.core.options import BOUNDS, Bound
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.options import BOUNDS, Bound
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/python.md"

@@ -14,8 +14,7 @@ import sys
 import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
-
-from woodpecker.testing.servers.etcd import EtcdCluster
+from tests.kit.servers.etcd import EtcdCluster
 
 pytestmark = pytest.mark.integration
 

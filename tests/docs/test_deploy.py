@@ -25,13 +25,13 @@ from tests.docs import deploy_files
 from tests.docs.deploy_files import DEPLOY
 from tests.docs.kafka_client import PATIENCE_S, produce_and_consume
 from tests.docs.pages import ROOT
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env, running
 
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.programs import MADE
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context
-from woodpecker.testing.servers.certificates import make_certificates
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.programs import MADE
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context
 
 WOODPECKER = (sys.executable, "-m", "woodpecker")
 FILES = (deploy_files.unit, deploy_files.container, deploy_files.compose, deploy_files.kubernetes)

@@ -24,9 +24,9 @@ from tests.docs.deploy_files import DEPLOY
 from tests.docs.kafka_client import consume, produce_and_consume
 from tests.docs.pages import ROOT
 from tests.docs.test_deploy import copy_of_source, responds
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import running
 
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.minio import MinioServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]

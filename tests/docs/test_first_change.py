@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 from tests.docs.pages import ROOT, blocks
 
-TEST, RULE = "tests/unit/core/test_rolling.py", "src/woodpecker/core/rolling.py"
+TEST, RULE = "tests/unit/log/rules/test_rolling.py", "src/woodpecker/log/rules/rolling.py"
 CASE = "test_made_ready_before_it_is_due_and_overgrown_long_after"
 
 
@@ -27,7 +27,7 @@ def edited(path):
 
 
 def run_case(monkeypatch, *, test, rule):
-    module, names = ModuleType("woodpecker.core.rolling"), {}
+    module, names = ModuleType("woodpecker.log.rules.rolling"), {}
     monkeypatch.setitem(sys.modules, module.__name__, module)
     exec(rule, vars(module))
     exec(test, names)

@@ -15,11 +15,11 @@ from tests.docs.kafka_client import produce_and_consume
 from tests.docs.manifests import CHART, MANIFESTS, generated, helm
 from tests.docs.test_deploy import WOODPECKER, address_of, check_serves_kafka, responds
 from tests.docs.test_deploy_running import need, private_network, wait_for
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env, running
 
 from woodpecker.config import SETTINGS
 from woodpecker.streaming.auth import issuer, issuer_settings
-from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.integration
 

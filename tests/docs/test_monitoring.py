@@ -10,7 +10,7 @@ import pytest
 from prometheus_client import REGISTRY
 from tests.docs import pages
 
-from woodpecker.logstore import metrics
+from woodpecker.log.journal import metrics
 from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.server import named_metrics
 from woodpecker.server.backup_metrics import AGE

@@ -62,10 +62,10 @@ def test_programs_import_nothing_for_tests() -> None:
 
 def test_documented_names_for_tests_go_on_working() -> None:
     program = (
-        "from woodpecker.testing.model import Broken, Model, Result, explore\n"
-        "import woodpecker.testing.model.quorum, woodpecker.testing.stream_sim.rules\n"
-        "import woodpecker.testing.history, woodpecker.testing.checkers, woodpecker.testing.sim.run\n"
-        "import woodpecker.testing.sim.mutants, woodpecker.testing.conformance.metadata_store\n"
+        "from tests.kit.model import Broken, Model, Result, explore\n"
+        "import tests.kit.model.quorum, tests.kit.stream_sim.rules\n"
+        "import woodpecker.testing.history, woodpecker.testing.checkers, tests.kit.sim.run\n"
+        "import tests.kit.sim.mutants, tests.kit.conformance.metadata_store\n"
         "import woodpecker.testing.pytest_plugin\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)

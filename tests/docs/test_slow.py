@@ -12,15 +12,15 @@ from types import SimpleNamespace
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from tests.costs.memory.loads import Wire, connect, fetch_of
+from benchmarks.memory.loads import Wire, connect, fetch_of
 from tests.docs.pages import ROOT, blocks
 from tests.integration.stores.small_disks import Feed, loop_disk, until_written
 from tests.unit.kafka.service_kit import batch, produce_request
 
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
-from woodpecker.host.ports import free_port
-from woodpecker.runtime.tasks import cancel_and_wait
 
 # Other tests could fill the cores, which would be a second cause.
 pytestmark = [pytest.mark.slow, pytest.mark.alone]

@@ -6,7 +6,7 @@ import re
 
 from tests.docs.pages import ROOT
 
-from woodpecker.kafka.topic_settings import SETTINGS
+from woodpecker.kafka.topics.topic_settings import SETTINGS
 
 
 def test_the_manual_gives_every_setting_once_with_its_effect():

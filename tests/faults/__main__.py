@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 
-from woodpecker.testing.internal.rig.command import main
+from tests.kit.rig.command import main
 
 # Importing a module registers its scenarios.
 MODULES = [
-    "woodpecker.testing.internal.faults.__main__",
+    "tests.kit.faults.__main__",
     "tests.faults.partial.scenarios",
     "tests.faults.scaling",
     "tests.faults.upgrades.members",

@@ -16,13 +16,13 @@ from contextlib import suppress
 from tests.faults import bank_clients
 from tests.faults.bank_clients import CHANNEL, LANES, MUTANTS, READS, SNAPSHOTS, WRITERS
 from tests.faults.splits import ONE_LOG
+from tests.kit.faults.service_runs import kill_for_a_while, pause_for_a_while
+from tests.kit.rig.cluster import BUSY, Cluster
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.history import History
+from tests.kit.rig.run import TIED, Failed
 
 import woodpecker as wp
-from woodpecker.testing.internal.faults.service_runs import kill_for_a_while, pause_for_a_while
-from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.history import History
-from woodpecker.testing.internal.rig.run import TIED, Failed
 from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.process import ServerProcess
 from woodpecker.testing.violation import Violation

@@ -25,10 +25,11 @@ import sys
 import time
 from contextlib import AsyncExitStack
 
+from tests.kit.rig.client import is_doomed, new_name
+from tests.kit.rig.history import History
+from tests.kit.rig.plan import PATIENCE_S
+
 import woodpecker as wp
-from woodpecker.testing.internal.rig.client import is_doomed, new_name
-from woodpecker.testing.internal.rig.history import History
-from woodpecker.testing.internal.rig.plan import PATIENCE_S
 
 CHANNEL, SNAPSHOTS, WRITERS = "transfers", "balances", "writers"
 ACCOUNTS, OPENING_BALANCE, LANES = 48, 1_000, 4

@@ -13,12 +13,12 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 
 from confluent_kafka import Producer
+from tests.kit.faults.service_runs import kill_for_a_while
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.command import flag, scenario
 from tests.processes import running_async
 
 import woodpecker as wp
-from woodpecker.testing.internal.faults.service_runs import kill_for_a_while
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
 
 CHANNEL, KEYS, PAUSE_S = "rows", 12, 0.05
 

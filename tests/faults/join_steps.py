@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from pathlib import Path
 
 from woodpecker.__main__ import main
-from woodpecker.client.objects import LogObjects
+from woodpecker.log.objects import LogObjects
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.node.archive.joining import Join
 from woodpecker.streaming.node.archive.store import ArchiveStore

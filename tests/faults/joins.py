@@ -10,15 +10,15 @@ from pathlib import Path
 
 from tests.faults.power.scenarios import host
 from tests.faults.splits import ONE_LOG, QUICK_EXPIRY, order_a_split, stored_files
+from tests.kit.faults.archive_kills import check_what_is_left
+from tests.kit.rig.cluster import BUSY, Cluster
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.native_clients import record_of
+from tests.kit.rig.plan import ALL, ORDERS, TRIMMED
 from tests.seeds import ROOT
 
 import woodpecker as wp
-from woodpecker.storage.local_files import TEMP_PREFIX
-from woodpecker.testing.internal.faults.archive_kills import check_what_is_left
-from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.native_clients import record_of
-from woodpecker.testing.internal.rig.plan import ALL, ORDERS, TRIMMED
+from woodpecker.log.storage.local_files import TEMP_PREFIX
 
 # Every message fills a block, and a few seconds of a partition fill a slice.
 SIZES = {

@@ -10,12 +10,12 @@ import sys
 from collections import Counter
 
 import pytest
+from tests.kit.rig.command import SKIPPED
+from tests.kit.rig.report import Report
+from tests.kit.rig.run import TIED
 from tests.processes import clean_env
 from tests.seeds import ROOT
 
-from woodpecker.testing.internal.rig.command import SKIPPED
-from woodpecker.testing.internal.rig.report import Report
-from woodpecker.testing.internal.rig.run import TIED
 from woodpecker.testing.violation import Violation
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 
-from woodpecker.testing.internal.rig.run import TIED
+from tests.kit.rig.run import TIED
 
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child"]
 

@@ -13,15 +13,15 @@ import time
 from collections import deque
 
 from tests.faults.surroundings import shares, start_bucket
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.load import Load
+from tests.kit.rig.run import TIED, Failed
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.streaming.coordinator.term import GAUGES_MS
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.run import TIED, Failed
 from woodpecker.testing.servers.process import free_port
 from woodpecker.testing.servers.relay import Relay, listen_on
 from woodpecker.testing.servers.seaweed import SeaweedServer

@@ -10,18 +10,18 @@ from pathlib import Path
 
 from tests.faults.power.machine import POLL_S, on_a_machine
 from tests.faults.power.scenarios import calm, cut_repeatedly, gentle, host, load_on
+from tests.kit.rig.cluster import SHORT_SESSIONS, Cluster
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.history import TOMBSTONE, Sent
+from tests.kit.rig.plan import JOBS, LEDGER, QUEUE, STATE
 
 import woodpecker as wp
-from woodpecker.storage.local_files import TEMP_PREFIX
+from woodpecker.log.storage.local_files import TEMP_PREFIX
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.requests.splits import Portion, SplitLog
-from woodpecker.testing.internal.rig.cluster import SHORT_SESSIONS, Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.history import TOMBSTONE, Sent
-from woodpecker.testing.internal.rig.plan import JOBS, LEDGER, QUEUE, STATE
 
 ONE_LOG = SHORT_SESSIONS | {"first_pchannels": 1, "expected_nodes": 1}
 QUICK_EXPIRY = {"archive_dead_age_ms": 2_000}
@@ -46,7 +46,7 @@ async def _first_of(count, run, store="", **options):
 @scenario(flag("--mode", "file", choices=("file", "object", "quorum")))
 async def split(run, mode):
     """Grow one member to three, and kill a member after every step of the split."""
-    from woodpecker.app import backup
+    from woodpecker.tools import backup
 
     async def has_archived():
         return any(kind == "archiving" for kind, _ in +await cluster.work())

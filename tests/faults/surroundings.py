@@ -8,8 +8,7 @@ from collections import Counter
 
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
-
-from woodpecker.testing.internal.rig.run import TIED
+from tests.kit.rig.run import TIED
 
 # The feature level of each release that has every client of the load.
 RELEASES = {

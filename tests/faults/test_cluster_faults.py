@@ -9,13 +9,12 @@ from pathlib import Path
 
 import pytest
 from tests.faults.test_faults import AGAIN, assert_good
-
-from woodpecker.testing.internal.faults.clean_exit import clean_exit
-from woodpecker.testing.internal.faults.cluster_kill import cluster_kill_loop
-from woodpecker.testing.internal.faults.fight import fight
-from woodpecker.testing.internal.faults.node_loss import node_loss
-from woodpecker.testing.internal.faults.paused import paused
-from woodpecker.testing.servers.network import why_not
+from tests.kit.faults.clean_exit import clean_exit
+from tests.kit.faults.cluster_kill import cluster_kill_loop
+from tests.kit.faults.fight import fight
+from tests.kit.faults.node_loss import node_loss
+from tests.kit.faults.paused import paused
+from tests.kit.servers.network import why_not
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -61,7 +60,7 @@ def test_partitions(tmp_path: Path) -> None:
     reason = why_not()
     if reason is not None:
         pytest.skip(reason)
-    argv = [sys.executable, "-m", "woodpecker.testing.faults", "partition", "--minutes", "0.3"]
+    argv = [sys.executable, "-m", "tests.kit.faults", "partition", "--minutes", "0.3"]
     done = subprocess.run(
         [*argv, "--seed", "1", "--directory", str(tmp_path)],
         env={**os.environ, "PYTHONPATH": os.pathsep.join(p for p in sys.path if p)},

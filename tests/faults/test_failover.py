@@ -22,12 +22,12 @@ from pathlib import Path
 import pytest
 from examples import key_value_store
 from examples.key_value_store import LOG, Store
+from tests.kit.faults.paused import _is_locked
+from tests.kit.faults.places import RunStore
 from tests.processes import clean_env, running_async
 from tests.tiers import first_in_ci, size
 
 import woodpecker as wp
-from woodpecker.testing.internal.faults.paused import _is_locked
-from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.servers.process import wait_until_stopped
 
 SAVED = re.compile(rb"(\S+) is saved at seq (\d+)\n")

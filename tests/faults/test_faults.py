@@ -8,14 +8,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.kit.faults.clean_exit import clean_exit
+from tests.kit.faults.fight import fight
+from tests.kit.faults.kill import kill_loop
+from tests.kit.faults.outage import outages
+from tests.kit.faults.paused import paused
+from tests.kit.rig.report import Report
 from tests.tiers import in_ci, size
-
-from woodpecker.testing.internal.faults.clean_exit import clean_exit
-from woodpecker.testing.internal.faults.fight import fight
-from woodpecker.testing.internal.faults.kill import kill_loop
-from woodpecker.testing.internal.faults.outage import outages
-from woodpecker.testing.internal.faults.paused import paused
-from woodpecker.testing.internal.rig.report import Report
 
 AGAIN = "make kill-short"
 STORES = ("file", "directory", "object")

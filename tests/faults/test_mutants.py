@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 from tests.faults.kit import play
-
-from woodpecker.testing.internal.faults.kill import kill_loop
-from woodpecker.testing.internal.faults.paused import paused
+from tests.kit.faults.kill import kill_loop
+from tests.kit.faults.paused import paused
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -12,8 +12,8 @@ import time
 import pytest
 from tests.faults.tenants import Ports, Tenant
 from tests.integration.cluster.test_members import Cluster
+from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
 pytestmark = pytest.mark.timeout(300)

@@ -22,9 +22,9 @@ from tests.processes import COMMAND, clean_env, spawn
 from typer.testing import CliRunner
 
 import woodpecker as wp
+from woodpecker.base.host.ports import reserve
 from woodpecker.cli.main import app
-from woodpecker.client.writer import LogWriter
-from woodpecker.host.ports import reserve
+from woodpecker.log.write.writer import LogWriter
 
 START_TIMEOUT_S, STOP_TIMEOUT_S = 60.0, 30.0
 

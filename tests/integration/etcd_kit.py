@@ -13,11 +13,11 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.integration.released_kit import released_env
+from tests.kit.servers.etcd import EtcdCluster
+from tests.kit.servers.member import MemberNode
 from tests.processes import COMMAND, clean_env
 
-from woodpecker.host.programs import find_etcd, find_newer_etcd, find_program
-from woodpecker.testing.servers.etcd import EtcdCluster
-from woodpecker.testing.servers.member import MemberNode
+from woodpecker.base.host.programs import find_etcd, find_newer_etcd, find_program
 
 PATIENCE_S = 90
 PARTITIONS = 3

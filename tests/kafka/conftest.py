@@ -14,9 +14,9 @@ import pytest
 import pytest_asyncio
 from tests.integration.streaming_kit import up
 
+from woodpecker.base.host.programs import MADE
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_server
-from woodpecker.host.programs import MADE
 from woodpecker.testing.servers.process import free_port
 
 # The records have times of the past: Kafka would delete them after a few minutes.

@@ -7,8 +7,7 @@ import struct
 
 import crc32c
 
-from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.groups_api import (
     CommittedPartition,
     CommittedTopic,
@@ -51,6 +50,7 @@ from woodpecker.kafka.wire.topics_api import (
     NewTopic,
     TopicSetting,
 )
+from woodpecker.streaming.codec.kafka_records import Record, pack
 
 NOW_MS = 1_750_000_000_000
 

@@ -17,9 +17,9 @@ from tempfile import TemporaryDirectory
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.kafka.conftest import CACHE, built_by_go, built_by_javac
 
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench.distant.server import distant_server
 from woodpecker.bench.peers.kafka_server import kafka_jars
-from woodpecker.host.children import WOODPECKER
 
 HERE = Path(__file__).parent
 # The topic, its partitions, and the messages a second.

@@ -16,7 +16,7 @@ from tests.unit.kafka.acl_kit import acls, creating, logs_in, upsertion
 
 from woodpecker.bench.peers.kafka_server import kafka_server
 from woodpecker.bench.processes import HOST, free_port
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.cluster_api import DescribeClusterRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import DescribeGroupsRequest

@@ -16,9 +16,9 @@ from tests.processes import running
 from tests.tiers import first_in_ci
 
 import woodpecker as wp
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.ports import free_port
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.ports import free_port
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire import consumer_groups_api, share_fetch_api, share_groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.kafka import KafkaBroker

@@ -31,9 +31,9 @@ from tests.processes import COMMAND, clean_env, output_of, running_async
 import woodpecker as wp
 from woodpecker.app.dialing import addresses_of
 from woodpecker.app.streaming import connect
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.cluster import distant_cluster
 from woodpecker.bench.peers.base import NotHere
-from woodpecker.runtime.tasks import cancel_and_wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -13,7 +13,7 @@ from tests.kafka.conftest import node_with
 from tests.processes import running_async
 
 import woodpecker as wp
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error

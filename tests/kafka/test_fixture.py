@@ -11,7 +11,7 @@ import pytest
 from tests.docs.pages import ROOT, blocks
 from tests.tiers import size
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 ORDERS = Path(__file__).parent / "user_project" / "orders.py"
 AS_MACOS = ROOT / "tests/compatibility/portable/as_macos"

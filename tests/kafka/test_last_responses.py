@@ -16,7 +16,7 @@ from tests.kafka.test_oauth import running
 PRODUCER = """
 import json, sys, time
 import kafka, kafka.sasl.oauth
-from woodpecker.testing.servers.oidc import OidcServer
+from tests.kit.servers.oidc import OidcServer
 
 assert kafka.__version__.startswith("2.")
 address, issuer = sys.argv[1], OidcServer.__new__(OidcServer)

@@ -21,9 +21,8 @@ from confluent_kafka.admin import (
 )
 from tests.integration.cluster_kit import command
 from tests.integration.streaming_kit import up
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env
-
-from woodpecker.testing.servers.certificates import make_certificates
 
 TIMEOUT_S = 30
 

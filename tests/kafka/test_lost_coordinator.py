@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 import woodpecker as wp
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error

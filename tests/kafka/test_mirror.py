@@ -20,12 +20,12 @@ from tests.combinations.day.clients.cli import CliClient
 from tests.combinations.day.services import Standalone, ThreeMembers
 from tests.combinations.day.stores import Location
 from tests.kafka.conftest import CACHE, JAVA, SETTINGS
+from tests.kit.servers.member import WOODPECKER
 from tests.processes import running
 from tests.unit.cli.kit import Cli
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_server
-from woodpecker.testing.servers.member import WOODPECKER
 
 TIMEOUT_S = 90
 BROKER = """log.retention.ms=259200000

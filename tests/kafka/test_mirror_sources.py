@@ -23,12 +23,11 @@ from tests.kafka.test_mirror import (
     results,
     until,
 )
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.member import WOODPECKER
 from tests.processes import running
 from tests.unit.cli.kit import Cli
-from tests.unit.mirror.token_kit import JAVA, LIBRDKAFKA, OAUTH, SECRET, a_token_endpoint
-
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.member import WOODPECKER
+from tests.unit.tools.mirror.token_kit import JAVA, LIBRDKAFKA, OAUTH, SECRET, a_token_endpoint
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -18,6 +18,7 @@ from confluent_kafka import Consumer, KafkaError, Producer
 from tests.integration.console.console_kit import ask
 from tests.kafka.conftest import CACHE, built_by_javac, up_for_kafka
 from tests.kafka.test_login import refusals, sent, topics_of
+from tests.kit.servers.oidc import OidcServer, install_oidc_provider
 from tests.processes import running_async
 from tests.unit.cli.kit import Cli
 from tests.unit.streaming.oauth_kit import forgeries
@@ -27,9 +28,8 @@ from woodpecker import blocking_streaming
 from woodpecker.app.streaming import connect
 from woodpecker.bench.peers.kafka_server import kafka_jars
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
-from woodpecker.testing.servers.oidc import OidcServer, install_oidc_provider
 from woodpecker.testing.servers.process import free_port
 
 TIMEOUT_S = 90

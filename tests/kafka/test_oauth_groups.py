@@ -12,15 +12,15 @@ import pytest
 from tests.kafka.conftest import up_for_kafka
 from tests.kafka.test_login import sent, topics_of
 from tests.kafka.test_oauth import TIMEOUT_S, a_broker, console, librdkafka, until
+from tests.kit.servers.oidc import OidcServer, install_oidc_provider
 from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of, connect
+from woodpecker.base.host.machine import rss_mb
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.host.machine import rss_mb
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.streaming.core.access import users
-from woodpecker.testing.servers.oidc import OidcServer, install_oidc_provider
 
 GROUPS, WAVES = 50, 5
 

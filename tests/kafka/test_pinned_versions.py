@@ -20,7 +20,7 @@ from tests.unit.kafka import test_topic_ids as by_id
 from tests.unit.kafka.versions_kit import topic_ids
 from tests.unit.kafka.wire.test_releases import OLD_FORMATS
 
-from woodpecker.kafka.client import KafkaClient, Login
+from woodpecker.kafka.admin.client import KafkaClient, Login
 from woodpecker.kafka.wire import acls_api as acls
 from woodpecker.kafka.wire import cluster_api as cluster
 from woodpecker.kafka.wire import groups_api as groups

@@ -13,8 +13,8 @@ from tests.kafka.conftest import up_for_kafka
 from tests.kafka.group_members.members import LIBRARIES, Topics, member_of, program_of
 from tests.tiers import first_in_ci
 
-from woodpecker.host.ports import free_port
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.base.host.ports import free_port
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 
 pytestmark = pytest.mark.timeout(600)

@@ -12,7 +12,7 @@ from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import run
 from tests.kafka.conftest import up_for_kafka
 from tests.processes import running_async
-from tests.unit.backup.kit import send
+from tests.unit.tools.backup.kit import send
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect

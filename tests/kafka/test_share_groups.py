@@ -24,8 +24,8 @@ from tests.kafka.test_same_answers import HERE, lines_of
 from tests.kafka.test_up import send, service  # noqa: F401  a fixture
 from tests.processes import running_async
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.peers.kafka_server import kafka_jars, kafka_server
-from woodpecker.runtime.tasks import cancel_and_wait
 
 ALL = "[m0#1, m1#1, m2#1, m3#1, m4#1, m5#1]"
 SEEN = [

@@ -10,9 +10,9 @@ from contextlib import AsyncExitStack, suppress
 
 from tests.integration.cluster.test_members import Cluster
 
+from woodpecker.base.host.ports import free_port
 from woodpecker.errors import Unavailable
-from woodpecker.host.ports import free_port
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+from tests.kit.model.checker import explore
 from tests.tiers import in_ci, is_full_size
-
-from woodpecker.testing.internal.model.checker import explore
 
 # The search is breadth first, so these are the states that the fewest events lead to.
 FIRST_STATES = 20_000

@@ -1,15 +1,14 @@
 """Assignment of a pchannel, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model assignment`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model assignment`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.assignment.cases import MUTANTS, WORLDS
+from tests.kit.model.cases import Mutant, World
 from tests.models.large import check_large
-
-from woodpecker.testing.internal.model.assignment.cases import MUTANTS, WORLDS
-from woodpecker.testing.internal.model.cases import Mutant, World
 
 
 def name(case: World | Mutant) -> str:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-
-from woodpecker.testing.internal.model.adoption import ADOPTION
-from woodpecker.testing.internal.model.backup import BACKUP
-from woodpecker.testing.internal.model.backup_place import PLACE
-from woodpecker.testing.internal.model.backup_verdicts import VERDICTS
+from tests.kit.model.adoption import ADOPTION
+from tests.kit.model.backup import BACKUP
+from tests.kit.model.backup_place import PLACE
+from tests.kit.model.backup_verdicts import VERDICTS
 
 PARTS = (BACKUP, PLACE, VERDICTS, ADOPTION)
 

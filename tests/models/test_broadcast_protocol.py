@@ -1,14 +1,13 @@
 """Broadcasts, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model broadcast`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model broadcast`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
-
-from woodpecker.testing.internal.model.broadcast.cases import MUTANTS, WORLDS
-from woodpecker.testing.internal.model.cases import Mutant, World
+from tests.kit.model.broadcast.cases import MUTANTS, WORLDS
+from tests.kit.model.cases import Mutant, World
 
 
 def name(case: World | Mutant) -> str:

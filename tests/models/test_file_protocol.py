@@ -1,15 +1,14 @@
 """Kind file, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model file spares`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model file spares`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
-
-from woodpecker.testing.internal.model.cases import Mutant, World
-from woodpecker.testing.internal.model.file.cases import MUTANTS, WORLDS
-from woodpecker.testing.internal.model.spares import SPARES
+from tests.kit.model.cases import Mutant, World
+from tests.kit.model.file.cases import MUTANTS, WORLDS
+from tests.kit.model.spares import SPARES
 
 
 def name(case: World | Mutant) -> str:

@@ -1,8 +1,7 @@
 """The check for lost blocks is right in every order of events, and needs each of its rules."""
 
 import pytest
-
-from woodpecker.testing.internal.model.gaps import GAPS
+from tests.kit.model.gaps import GAPS
 
 
 def test_an_evident_loss_is_found_and_no_other():

@@ -1,16 +1,16 @@
 """Names of members, and who hears whom, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model joining hearing`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model joining hearing`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.cases import Mutant, World
+from tests.kit.model.hearing import HEARING
+from tests.kit.model.joining import JOINING
 
-from woodpecker.core.joining import Manner, free_name, obstacle
-from woodpecker.testing.internal.model.cases import Mutant, World
-from woodpecker.testing.internal.model.hearing import HEARING
-from woodpecker.testing.internal.model.joining import JOINING
+from woodpecker.streaming.core.cluster.joining import Manner, free_name, obstacle
 
 
 def name(case: World | Mutant) -> str:

@@ -1,15 +1,14 @@
 """Kind object, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model object`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model object`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.cases import Mutant, World
+from tests.kit.model.object.cases import MUTANTS, WORLDS
 from tests.models.large import check_large, with_few_costly
-
-from woodpecker.testing.internal.model.cases import Mutant, World
-from woodpecker.testing.internal.model.object.cases import MUTANTS, WORLDS
 
 
 def name(case: World | Mutant) -> str:

@@ -1,8 +1,7 @@
 """Clients and nodes choose the right metadata in every order of events [C583] [C584] [C585]."""
 
 import pytest
-
-from woodpecker.testing.internal.model.other_metadata import OTHER_METADATA
+from tests.kit.model.other_metadata import OTHER_METADATA
 
 
 @pytest.mark.parametrize("world", OTHER_METADATA.worlds, ids=lambda one: one.name)

@@ -1,8 +1,7 @@
 """Journals prove a read point in every order of events, and the proof needs each of its rules."""
 
 import pytest
-
-from woodpecker.testing.internal.model.read_points import READ_POINTS
+from tests.kit.model.read_points import READ_POINTS
 
 
 @pytest.mark.parametrize("world", READ_POINTS.worlds, ids=lambda one: one.name)

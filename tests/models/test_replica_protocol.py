@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.snapshots import SNAPSHOTS
+from tests.kit.model.standby import STANDBY
 from tests.models.large import check_large
-
-from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
-from woodpecker.testing.internal.model.standby import STANDBY
 
 WORLDS = STANDBY.worlds + SNAPSHOTS.worlds
 

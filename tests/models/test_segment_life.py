@@ -1,14 +1,13 @@
 """The segments of one writer, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.internal.model segments`` shows the numbers, with ``--stories`` the counter-examples.
+``python -m tests.kit.model segments`` shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations
 
 import pytest
-
-from woodpecker.testing.internal.model.cases import Mutant, World
-from woodpecker.testing.internal.model.segment_life.cases import SEGMENTS
+from tests.kit.model.cases import Mutant, World
+from tests.kit.model.segment_life.cases import SEGMENTS
 
 
 def name(case: World | Mutant) -> str:

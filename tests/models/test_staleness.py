@@ -1,8 +1,7 @@
 """The check for old metadata is right in every order of events, and needs each of its rules."""
 
 import pytest
-
-from woodpecker.testing.internal.model.staleness import STALENESS
+from tests.kit.model.staleness import STALENESS
 
 
 @pytest.mark.parametrize("world", STALENESS.worlds, ids=lambda one: one.name)

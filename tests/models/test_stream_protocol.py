@@ -1,6 +1,6 @@
 """Streaming, every order of events: the rules hold, and each rule left out is caught.
 
-``python -m woodpecker.testing.model stream-produce`` (stream-ticks, stream-read, stream-tail,
+``python -m tests.kit.model stream-produce`` (stream-ticks, stream-read, stream-tail,
 stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact, stream-archive,
 stream-archive-overlap, stream-starts, stream-growth, stream-catalog, stream-defaults,
 stream-mirrors, stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks,
@@ -10,10 +10,9 @@ stream-sink-tombstones, stream-joins) shows the numbers, with ``--stories`` the 
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.cases import Mutant, World
+from tests.kit.stream_model.cases import PARTS
 from tests.models.large import check_large, with_few_costly
-
-from woodpecker.testing.internal.model.cases import Mutant, World
-from woodpecker.testing.internal.stream_model.cases import PARTS
 
 WORLDS = [world for part in PARTS for world in part.worlds]
 MUTANTS = [mutant for part in PARTS for mutant in part.mutants]

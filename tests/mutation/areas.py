@@ -27,7 +27,7 @@ def matching(root, folder, patterns):
 
 AREAS = {
     "backups": Area(
-        """app/backup/*.py core/backup_catalog.py streaming/core/backup/cut.py
+        """app/backup/*.py tools/backup/catalog.py streaming/core/backup/cut.py
         streaming/core/backup/e*.py streaming/core/backup/restoring.py
         streaming/node/upkeep/restore.py streaming/node/restored_groups.py""",
         """unit/backup/test_*.py unit/cli/test_backups.py unit/streaming/core/test_restoring.py
@@ -37,13 +37,13 @@ AREAS = {
         ("stream-restores", "stream-splits"),
     ),
     "repair": Area(
-        """app/repair/*.py client/repair.py streaming/core/backup/adoption.py
+        """app/repair/*.py log/integrity/repair.py streaming/core/backup/adoption.py
         streaming/core/backup/history.py streaming/core/backup/notes.py
         streaming/core/backup/repairing.py streaming/core/backup/stamps.py""",
-        """unit/repair/test_*.py unit/*/test_repair*.py unit/client/test_cut_off_writer.py
-        unit/streaming/core/test_restoring.py unit/client/test_verify.py
-        unit/client/test_old_metadata.py unit/client/test_forgotten_segment.py
-        unit/client/test_option_notes.py simulation/test_rewind.py simulation/test_old_service.py
+        """unit/repair/test_*.py unit/*/test_repair*.py unit/log/test_cut_off_writer.py
+        unit/streaming/core/test_restoring.py unit/log/test_verify.py
+        unit/log/test_old_metadata.py unit/log/test_forgotten_segment.py
+        unit/log/test_option_notes.py simulation/test_rewind.py simulation/test_old_service.py
         simulation/test_lost_journals.py simulation/test_operator_history.py
         simulation/test_service_notes.py simulation/test_unreadable_logs.py
         integration/logs/test_repair.py integration/stores/test_second_metadata.py
@@ -60,7 +60,7 @@ AREAS = {
         unit/streaming/core/test_kafka_sessions.py unit/streaming/node/test_transactions.py
         unit/streaming/node/test_archive_isolation.py unit/streaming/test_whole_batches.py
         unit/streaming/test_producer_names.py unit/streaming/client/test_producing.py
-        unit/cli/test_open_transactions.py unit/backup/test_whole_transactions.py""",
+        unit/cli/test_open_transactions.py unit/tools/backup/test_whole_transactions.py""",
         ("stream-transactions", "stream-epochs"),
     ),
     "archive": Area(
@@ -73,8 +73,8 @@ AREAS = {
         unit/streaming/node/test_trimmed_segments.py unit/streaming/test_freed_space.py
         unit/streaming/test_shared_space.py unit/kafka/test_compact_retention.py
         unit/kafka/test_slowed_producers.py unit/kafka/test_compaction_lag.py
-        unit/cli/test_channel_verify.py unit/backup/test_large_slices.py
-        unit/backup/test_archive_backup.py simulation/test_checksums.py
+        unit/cli/test_channel_verify.py unit/tools/backup/test_large_slices.py
+        unit/tools/backup/test_archive_backup.py simulation/test_checksums.py
         simulation/test_small_disks.py""",
         (
             "stream-archive",

@@ -70,7 +70,7 @@ def test_every_pattern_matches_and_no_file_is_in_two_areas():
 
 
 def test_every_model_of_an_area_exists():
-    from woodpecker.testing.internal.stream_model.cases import PARTS
+    from tests.kit.stream_model.cases import PARTS
 
     assert {name for area in AREAS.values() for name in area.models} <= {p.name for p in PARTS}
 

@@ -12,16 +12,17 @@ import random
 import sys
 from contextlib import asynccontextmanager, suppress
 
-from tests.unit.backup.place_kit import Site, Watched, ignore
+from tests.kit.faulty import Faults
+from tests.unit.tools.backup.place_kit import Site, Watched, ignore
 
 import woodpecker as wp
-from woodpecker.app import backup, client
-from woodpecker.app.backup.upkeep import mark_damage
+from woodpecker.app import client
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import Standalone
-from woodpecker.testing.faulty import Faults
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.tools import backup
+from woodpecker.tools.backup.upkeep import mark_damage
 
 URL, LOGS, CHANNELS = "s3://bucket/wal", ("a", "b", "c"), ("orders", "other")
 STEPS, ARCHIVED_S = 12, 300

@@ -13,12 +13,12 @@ import xxhash
 import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.codec.forging import resign_block
+from tests.unit.log.formats.forging import resign_block
 
-from woodpecker.codec.block import Block, PackedBlock, pack
-from woodpecker.core.batcher import BatchMark, Draft
-from woodpecker.core.register import Control, DropProducer, EndLog, GrantProducer
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats.block import Block, PackedBlock, pack
+from woodpecker.log.rules.batcher import BatchMark, Draft
+from woodpecker.log.rules.register import Control, DropProducer, EndLog, GrantProducer
 
 U63 = (1 << 63) - 1
 names = st.text(max_size=20)

@@ -13,15 +13,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from tests.compatibility.golden.samples import MANIFEST, REGISTER
-from tests.unit.codec.forging import record
+from tests.unit.log.formats.forging import record
 
-from woodpecker.codec import keys, records, sealed
-from woodpecker.codec.block import PackedBlock, pack
-from woodpecker.core.batcher import Draft
-from woodpecker.core.manifest import FORMAT, Manifest, PageRef, Segment
-from woodpecker.core.membership import NodeRecord
-from woodpecker.core.register import Register
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats import keys, records, sealed
+from woodpecker.log.formats.block import PackedBlock, pack
+from woodpecker.log.rules.batcher import Draft
+from woodpecker.log.rules.manifest import FORMAT, Manifest, PageRef, Segment
+from woodpecker.log.rules.membership import NodeRecord
+from woodpecker.log.rules.register import Register
 
 anything: st.SearchStrategy[object] = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(max_size=5),

@@ -14,8 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.core import collect
-from woodpecker.core.collect import (
+from woodpecker.log.rules import collect
+from woodpecker.log.rules.collect import (
     BlockItem,
     Collector,
     FileItem,
@@ -24,7 +24,7 @@ from woodpecker.core.collect import (
     RegisterItem,
     SealedItem,
 )
-from woodpecker.core.commands import (
+from woodpecker.log.rules.commands import (
     CloseSegment,
     Command,
     CreateLog,
@@ -36,10 +36,10 @@ from woodpecker.core.commands import (
     SpillPage,
     TrimLog,
 )
-from woodpecker.core.ids import Kind, State
-from woodpecker.core.manifest import Anchor, End, Manifest, Options, PageRef, Sealed, Segment
-from woodpecker.core.register import EMPTY_REGISTER
-from woodpecker.core.transitions import apply, check
+from woodpecker.log.rules.ids import Kind, State
+from woodpecker.log.rules.manifest import Anchor, End, Manifest, Options, PageRef, Sealed, Segment
+from woodpecker.log.rules.register import EMPTY_REGISTER
+from woodpecker.log.rules.transitions import apply, check
 
 LOG = "a" * 32
 WALKS = 3_000  # of random walks in which a mutant must fail; the hardest needs a few hundred

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from woodpecker.core.commands import Command, SetTrimPending, TrimLog
-from woodpecker.core.manifest import Manifest
-from woodpecker.core.transitions import apply
+from woodpecker.log.rules.commands import Command, SetTrimPending, TrimLog
+from woodpecker.log.rules.manifest import Manifest
+from woodpecker.log.rules.transitions import apply
 
 LOG = "a" * 32
 START = Manifest(name="a", log_id=LOG, created_at_ms=0, next_seq=100)

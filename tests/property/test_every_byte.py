@@ -7,13 +7,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from tests.unit.client.background_kit import World, create
+from tests.unit.log.background_kit import World, create
 
 import woodpecker as wp
-from woodpecker.client.log import Log
-from woodpecker.client.paging import spill
-from woodpecker.client.sealing import seal_log
-from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.log.handle import Log
+from woodpecker.log.storage.memory import MemoryObjectStore
+from woodpecker.log.upkeep.paging import spill
+from woodpecker.log.upkeep.sealing import seal_log
 
 UNIT = 4096
 
@@ -56,8 +56,8 @@ class TestObject:
 
     @pytest.mark.deep
     async def test_sealed_objects_and_pages(self, monkeypatch):
-        monkeypatch.setattr("woodpecker.core.retention.INLINE_SEALED_MAX", 1)
-        monkeypatch.setattr("woodpecker.core.retention.PAGE_SEGMENTS", 1)
+        monkeypatch.setattr("woodpecker.log.rules.retention.INLINE_SEALED_MAX", 1)
+        monkeypatch.setattr("woodpecker.log.rules.retention.PAGE_SEGMENTS", 1)
         world = World()
         await self._flip_all(world, seal=True)
         assert any("/pages/" in key for key in world.bucket.objects)

@@ -16,10 +16,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from woodpecker.codec import frames, messages
-from woodpecker.codec.frames import HEADER_BYTES, Frame, Parser, encode
-from woodpecker.codec.messages import AnyMessage, Append, Blocks, Done, Status, Tell
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats import frames, messages
+from woodpecker.log.formats.frames import HEADER_BYTES, Frame, Parser, encode
+from woodpecker.log.formats.messages import AnyMessage, Append, Blocks, Done, Status, Tell
 
 KINDS = typing.get_args(AnyMessage)
 MIB = 1 << 20

@@ -1,4 +1,4 @@
-"""The journal's bytes: a second reader written from the docstring of ``codec/journal.py``, and files that were cut and flipped."""
+"""The journal's bytes: a second reader written from the docstring of ``log/formats/journal.py``, and files that were cut and flipped."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from zlib import crc32
 
 import pytest
 from tests.seeds import seeds
-from tests.unit.logstore.node_kit import Writer
+from tests.unit.log.journal.node_kit import Writer
 from xxhash import xxh3_128_digest
 
-from woodpecker.codec.journal import (
+from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats.journal import (
     RECORD_BYTES,
     UNIT_BYTES,
     FileHeader,
@@ -27,9 +28,8 @@ from woodpecker.codec.journal import (
     put_record,
     seed_of,
 )
-from woodpecker.codec.journal_walk import Ask, Ending, Found, walk
-from woodpecker.core.replica import FenceMark
-from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats.journal_walk import Ask, Ending, Found, walk
+from woodpecker.log.rules.replica import FenceMark
 
 HOME = "0f" * 16
 NUMBER = 12

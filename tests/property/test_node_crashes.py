@@ -12,13 +12,13 @@ from dataclasses import dataclass, field
 
 import pytest
 from tests.seeds import seeds
-from tests.unit.logstore.node_kit import Writer, open_node, send, verdict
+from tests.unit.log.journal.node_kit import Writer, open_node, send, verdict
 
-from woodpecker.codec.messages import Append, Appended, Fence, RefusedReply, Voted
-from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.replica import ReplicaVerdict
-from woodpecker.logstore.disk import UNIT_BYTES
-from woodpecker.logstore.node import Node
+from woodpecker.log.formats.messages import Append, Appended, Fence, RefusedReply, Voted
+from woodpecker.log.journal.disk import UNIT_BYTES
+from woodpecker.log.journal.node import Node
+from woodpecker.log.rules.ids import NO_BLOCK
+from woodpecker.log.rules.replica import ReplicaVerdict
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, run
 

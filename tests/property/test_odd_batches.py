@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch
-from tests.costs.odd_batches.batches import CODECS, batch_of, compressed, record, sealed, varint
-from tests.costs.odd_batches.readers import COMPLETE, READERS, finish
+from benchmarks.odd_batches.batches import CODECS, batch_of, compressed, record, sealed, varint
+from benchmarks.odd_batches.readers import COMPLETE, READERS, finish
 from tests.seeds import seeds
 from tests.unit.kafka.service_kit import a_service
 

@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.tiers import first_in_ci
 
-from woodpecker.core.manifest import Options
-from woodpecker.core.placement import (
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.placement import (
     STRATEGIES,
     Candidate,
     NodeFitness,
@@ -22,7 +22,7 @@ from woodpecker.core.placement import (
     has_better_ensemble,
     rule_of,
 )
-from woodpecker.core.quorum import ack_quorum
+from woodpecker.log.rules.quorum import ack_quorum
 
 FINE = NodeFitness.FINE
 USABLE = (NodeFitness.FINE, NodeFitness.AVOIDED, NodeFitness.DRAINING, NodeFitness.FULL)

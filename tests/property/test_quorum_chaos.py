@@ -15,18 +15,18 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.kit.faulty import FaultySegments
 from tests.property.test_writer_chaos import Story
 from tests.seeds import seeds
-from tests.unit.client.writing_kit import Site, World
-from tests.unit.segments.quorum_kit import FakeCluster, FakeNode
+from tests.unit.log.segments.quorum_kit import FakeCluster, FakeNode
+from tests.unit.log.writing_kit import Site, World
 
-from woodpecker.client.sealing import write_sealed
-from woodpecker.codec.messages import Done, RefusedReply, Upload
-from woodpecker.core.ids import Kind, State
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.rpc.base import Responder
-from woodpecker.segments.quorum.store import QuorumSegments
-from woodpecker.testing.faulty import FaultySegments
+from woodpecker.log.formats.messages import Done, RefusedReply, Upload
+from woodpecker.log.rpc.base import Responder
+from woodpecker.log.rules.ids import Kind, State
+from woodpecker.log.segments.quorum.store import QuorumSegments
+from woodpecker.log.upkeep.sealing import write_sealed
 from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.client.reading_kit import Follower, LogKit
+from tests.unit.log.reading_kit import Follower, LogKit
 
 from woodpecker.testing import virtual
 

@@ -14,17 +14,17 @@ from dataclasses import dataclass, replace
 
 import pytest
 from tests.seeds import seeds
-from tests.unit.backup.kit import read, send
-from tests.unit.backup.place_kit import site
-from tests.unit.backup.test_parts import bring_back
-from tests.unit.backup.test_verdicts import flip_in_store
 from tests.unit.kafka.service_kit import service_on
+from tests.unit.tools.backup.kit import read, send
+from tests.unit.tools.backup.place_kit import site
+from tests.unit.tools.backup.test_parts import bring_back
+from tests.unit.tools.backup.test_verdicts import flip_in_store
 
 import woodpecker as wp
-from woodpecker.app.backup import channels, choosing, parts
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.tools.backup import channels, choosing, parts
 
 NAMES, STEPS = ("a", "b"), 40
 

@@ -13,17 +13,17 @@ from hypothesis import strategies as st
 
 from woodpecker.app.positions import end_of, start_of
 from woodpecker.app.times import moment_of
+from woodpecker.base.security.credentials import parse_address
+from woodpecker.base.text import setting_of, visible
 from woodpecker.cli.channel.records import line_of, message_from_json
 from woodpecker.cli.common.commands import arguments_last
 from woodpecker.cli.common.entry_records import as_object, entry_from_json
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.log import positions
-from woodpecker.client.entry import NO_TIME, Entry
-from woodpecker.core.text import setting_of, visible
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.server import parse_listener
-from woodpecker.rpc.credentials import parse_address
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.entry import NO_TIME, Entry
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.values import Position
 

@@ -12,12 +12,12 @@ import random
 from collections import Counter
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.seeds import seeds
-from tests.unit.client.writing_kit import World, a_world, idle
+from tests.unit.log.writing_kit import World, a_world, idle
 
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Conflict, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
-from woodpecker.testing.faulty import Fault
+from woodpecker.log.write.writer import LogWriter
 from woodpecker.testing.virtual import on_virtual_time
 
 PATIENCE_S = 3_000

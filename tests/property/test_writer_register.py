@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from woodpecker.core.register import (
+from woodpecker.log.rules.register import (
     EMPTY_REGISTER,
     BlockFacts,
     DropProducer,

@@ -31,11 +31,10 @@ import os
 import sys
 import time
 
+from tests.kit.sim import campaign
+from tests.kit.sim.mutants import all_mutants
 from tests.seeds import first_seed
 from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, likeliest_first
-
-from woodpecker.testing.sim import campaign
-from woodpecker.testing.sim.mutants import all_mutants
 
 SEEDS = {"any": 240, "stream": 80, "kafka": 60, "queue": 24}
 # A kind that has not met every fault and action by then gets more seeds, up to this many. If

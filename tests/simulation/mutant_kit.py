@@ -6,12 +6,13 @@ import functools
 from collections.abc import Iterable
 from unittest.mock import patch
 
-from woodpecker.testing.internal.kafka_sim import plan as kafka_plan
-from woodpecker.testing.internal.queue_sim import plan as queue_plan
-from woodpecker.testing.internal.stream_sim import plan as stream_plan
-from woodpecker.testing.sim import campaign, plan
-from woodpecker.testing.sim.mutants import all_mutants
-from woodpecker.testing.sim.result import Result
+from tests.kit.kafka_sim import plan as kafka_plan
+from tests.kit.queue_sim import plan as queue_plan
+from tests.kit.sim import campaign, plan
+from tests.kit.sim.mutants import all_mutants
+from tests.kit.sim.result import Result
+from tests.kit.stream_sim import plan as stream_plan
+
 from woodpecker.testing.sim.world import World
 
 # What must come together for these is too rare. Each has the name of a mutant that a model finds.

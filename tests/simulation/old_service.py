@@ -18,13 +18,13 @@ from tests.combinations.stateful.kafka_client import EARLIEST, KafkaClient
 from tests.combinations.stateful.old_metadata import put_back, repair, snapshot_of
 from tests.combinations.stateful.reference import Entry
 from tests.combinations.stateful.trial import Setup
+from tests.kit.stream_sim.town import SlotDialer
 
 import woodpecker as wp
-from woodpecker.app.repair.store import plan_repair
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import Portion, SplitLog
-from woodpecker.testing.internal.stream_sim.town import SlotDialer
 from woodpecker.testing.sim.loop import simulated_loop
+from woodpecker.tools.repair.store import plan_repair
 
 NOTICED_S = 25
 LONG_S = 1_000_000

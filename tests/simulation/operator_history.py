@@ -16,19 +16,18 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
 from tests.combinations.stateful.old_metadata import put_back, snapshot_of
+from tests.kit.kafka_sim.client import Failed
+from tests.kit.stream_sim.town import SlotDialer
 from tests.older_stores import use_older_marker
 from tests.simulation.old_service import LONG_S, Story, tell
 
 import woodpecker as wp
 from woodpecker.app.dialing import access_of
-from woodpecker.app.repair.log_holds import resume_retention
-from woodpecker.app.repair.report import Findings
-from woodpecker.app.repair.store import apply_repair, plan_repair
+from woodpecker.base.security.credentials import Access
 from woodpecker.cli.cluster import standbys, upgrade
-from woodpecker.codec import keys
-from woodpecker.codec.records import decode_manifest
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.rpc.credentials import Access
+from woodpecker.log.formats import keys
+from woodpecker.log.formats.records import decode_manifest
 from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access.users import without_user
@@ -37,9 +36,10 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Roll
 from woodpecker.streaming.requests.retention import GetDefaultRetention, SetDefaultRetention
-from woodpecker.testing.internal.kafka_sim.client import Failed
-from woodpecker.testing.internal.stream_sim.town import SlotDialer
 from woodpecker.testing.sim import places
+from woodpecker.tools.repair.log_holds import resume_retention
+from woodpecker.tools.repair.report import Findings
+from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 SHORT_S, RESTORE_S = 10, 31
 # Only a repair raises an epoch by so much.

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from unittest.mock import patch
 
 import woodpecker as wp
-from woodpecker.core import disk_space
-from woodpecker.core.disk_space import DiskSpace
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules import disk_space
+from woodpecker.log.rules.disk_space import DiskSpace
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.testing.sim.loop import Process
 from woodpecker.testing.sim.stores import run_on_stores

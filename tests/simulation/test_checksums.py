@@ -6,14 +6,14 @@ import random
 from collections import Counter
 
 import pytest
+from tests.kit.kafka_sim.plan import draw
+from tests.kit.sim.run import run_seed
+from tests.kit.stream_sim.town import Town
 
-from woodpecker.storage.checksums import Checksums
+from woodpecker.log.storage.checksums import Checksums
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.node.archive.store import ArchiveStore
-from woodpecker.testing.internal.kafka_sim.plan import draw
-from woodpecker.testing.internal.stream_sim.town import Town
 from woodpecker.testing.sim.gateway import Gateway
-from woodpecker.testing.sim.run import run_seed
 
 # These runs write the most archive objects.
 SEEDS = [seed for seed in range(200) if draw(seed).theme == "joins"][:3]

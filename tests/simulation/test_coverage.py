@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
+from tests.kit.sim import campaign
+from tests.kit.sim.campaign import LONG_ENOUGH, Campaign, run_many
+from tests.kit.sim.result import Result
 
-from woodpecker.testing.sim import campaign
-from woodpecker.testing.sim.campaign import LONG_ENOUGH, Campaign, run_many
-from woodpecker.testing.sim.result import Result
 from woodpecker.testing.sim.weather import Fault
 
 

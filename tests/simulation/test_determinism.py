@@ -8,15 +8,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.kit.sim.run import run_seed
 from tests.tiers import first_in_ci
-
-from woodpecker.testing.sim.run import run_seed
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = [1, 4, 7, 11, 20]
 RUN = """
 import gc, hashlib, sys
-from woodpecker.testing.sim.run import run_seed
+from tests.kit.sim.run import run_seed
 
 before, seeds = eval(sys.argv[1]), eval(sys.argv[2])
 kept = [object() for _ in range(before * 1000)]  # other addresses, other work done before

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from tests.kit.kafka_sim.plan import MIXED_SEEDS, draw
+from tests.kit.sim.run import run_seed
 from tests.spares_kit import PATHS, count_paths
-
-from woodpecker.testing.internal.kafka_sim.plan import MIXED_SEEDS, draw
-from woodpecker.testing.sim.run import run_seed
 
 
 def test_some_seeds_commit_over_two_modes_while_journals_are_killed():

@@ -9,17 +9,17 @@ from dataclasses import replace
 import pytest
 from tests.older_stores import use_older_marker
 
-from woodpecker.app.repair import log_holds
-from woodpecker.app.repair.store import apply_repair, plan_repair
-from woodpecker.client.notes import write_note
-from woodpecker.client.noting import note_store
-from woodpecker.codec import notes
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.log.formats import notes
+from woodpecker.log.integrity.notes import write_note
+from woodpecker.log.integrity.noting import note_store
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import World
+from woodpecker.tools.repair import log_holds
+from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 FOREVER_S = 1e6
 

@@ -6,6 +6,10 @@
 from __future__ import annotations
 
 import pytest
+from tests.kit.model.manifest.cases import MUTANTS as OF_MANIFESTS
+from tests.kit.model.object.cases import MUTANTS as OF_OBJECTS
+from tests.kit.model.quorum.cases import MUTANTS as OF_QUORUMS
+from tests.kit.sim.mutants import all_mutants
 from tests.simulation.mutant_kit import (
     BY_MODEL_ONLY,
     DRAWS,
@@ -15,11 +19,6 @@ from tests.simulation.mutant_kit import (
     find_mutant,
     likeliest_first,
 )
-
-from woodpecker.testing.internal.model.manifest.cases import MUTANTS as OF_MANIFESTS
-from woodpecker.testing.internal.model.object.cases import MUTANTS as OF_OBJECTS
-from woodpecker.testing.internal.model.quorum.cases import MUTANTS as OF_QUORUMS
-from woodpecker.testing.sim.mutants import all_mutants
 
 SEARCHED, TRIES = 1_000, 200
 

@@ -15,8 +15,7 @@ from tests.unit.streaming.split_kit import run_cluster
 
 import woodpecker as wp
 from woodpecker.app.dialing import access_of
-from woodpecker.app.repair import service
-from woodpecker.codec import keys
+from woodpecker.log.formats import keys
 from woodpecker.streaming.codec.records import COUNTERS, LAYOUT, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.access.users import with_quota
@@ -31,6 +30,7 @@ from woodpecker.streaming.node import owner
 from woodpecker.streaming.node.splitting import delete_unused_log
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
 from woodpecker.testing.sim.objects import SimObjectStore
+from woodpecker.tools.repair import service
 
 
 @pytest.mark.parametrize("seed", seeds(2, slow=2))

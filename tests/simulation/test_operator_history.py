@@ -9,10 +9,10 @@ from tests.combinations.stateful.old_metadata import snapshot_of
 from tests.seeds import seeds
 from tests.simulation.operator_history import NOT_IN_0_4, live, run_seed
 
-from woodpecker.app.repair import log_holds, store
-from woodpecker.client import option_notes
 from woodpecker.errors import Corrupt
+from woodpecker.log.integrity import option_notes
 from woodpecker.streaming.metadata import access
+from woodpecker.tools.repair import log_holds, store
 
 MOST_SEEDS = 60
 

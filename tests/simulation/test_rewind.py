@@ -1,15 +1,15 @@
 """The metadata of a random earlier moment is put back, and no entry is lost and no seq is reused."""
 
 import pytest
+from tests.kit.sim.rewind import run_rewind
 from tests.seeds import first_seed, seeds
 
-from woodpecker.app.repair import rebuilding
-from woodpecker.client import deletion, retention
-from woodpecker.client.empty_segment import EmptySegmentGuard
-from woodpecker.client.evidence import Search
-from woodpecker.client.staleness import StalenessGuard
 from woodpecker.errors import WoodpeckerError
-from woodpecker.testing.sim.rewind import run_rewind
+from woodpecker.log.integrity.evidence import Search
+from woodpecker.log.integrity.staleness import StalenessGuard
+from woodpecker.log.upkeep import deletion, retention
+from woodpecker.log.write.empty_segment import EmptySegmentGuard
+from woodpecker.tools.repair import rebuilding
 
 
 async def skipped(*_args, **_options):

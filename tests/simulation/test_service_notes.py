@@ -14,11 +14,9 @@ from tests.simulation.test_old_service import stamps_out_of_reach
 
 import woodpecker as wp
 from woodpecker.app.dialing import access_of
-from woodpecker.app.repair import service, service_evidence, service_survey
-from woodpecker.app.repair.logins import login_holds
-from woodpecker.core import silent_writers
-from woodpecker.core.ids import NO_BLOCK
 from woodpecker.kafka.backend.brokers import BrokerList
+from woodpecker.log.rules import silent_writers
+from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.streaming.codec.records import ACCESS, KAFKA_BROKERS, STAMP, VCHANNELS
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
@@ -32,6 +30,8 @@ from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.requests import ChangeChannel, CreateChannel
 from woodpecker.testing.sim.objects import SimObjectStore
+from woodpecker.tools.repair import service, service_evidence, service_survey
+from woodpecker.tools.repair.logins import login_holds
 
 ADD_USER, OPEN = "woodpecker user add NAME", "woodpecker cluster open"
 

@@ -7,19 +7,19 @@ from dataclasses import replace
 
 import pytest
 from tests.combinations.stateful.cluster import fill
+from tests.kit.kafka_sim.ailments import OF_LINKS, OF_STORE, ailing
+from tests.kit.kafka_sim.ledger import Topic
+from tests.kit.kafka_sim.plan import KEPT, ailing_plan
+from tests.kit.kafka_sim.run import KafkaCourse
+from tests.kit.stream_sim.course import run_course
+from tests.kit.stream_sim.town import SlotDialer, created
 from tests.simulation.mutant_kit import find_mutant, likeliest_first
 from tests.tiers import first_in_ci
 
 from woodpecker.streaming import settings
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import DescribeCluster
-from woodpecker.testing.internal.kafka_sim.ailments import OF_LINKS, OF_STORE, ailing
-from woodpecker.testing.internal.kafka_sim.ledger import Topic
-from woodpecker.testing.internal.kafka_sim.plan import KEPT, ailing_plan
-from woodpecker.testing.internal.kafka_sim.run import KafkaCourse
-from woodpecker.testing.internal.members import SimulatedMember
-from woodpecker.testing.internal.stream_sim.course import run_course
-from woodpecker.testing.internal.stream_sim.town import SlotDialer, created
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.sim.weather import Fault
 
 # CI gives each ailment one victim, and the release suite gives it the other.

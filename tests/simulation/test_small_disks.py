@@ -18,13 +18,12 @@ from tests.simulation.small_disk import (
     without_stalls,
 )
 from tests.tiers import first_in_ci, in_ci, size
-from tests.unit.backup.kit import Address, back_up, restored
 from tests.unit.streaming.node.test_metrics import Collector
+from tests.unit.tools.backup.kit import Address, back_up, restored
 
 import woodpecker as wp
-from woodpecker.app.backup.copying import _Copier
-from woodpecker.core import disk_space
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules import disk_space
+from woodpecker.log.rules.ids import Kind
 from woodpecker.observability.names import Gauge
 from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming import standalone
@@ -37,6 +36,7 @@ from woodpecker.streaming.node.upkeep import dead_objects
 from woodpecker.streaming.node.upkeep.freeing import Freeing
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 from woodpecker.streaming.requests import DescribeCluster
+from woodpecker.tools.backup.copying import _Copier
 
 
 @pytest.mark.parametrize("seed", in_ci([1], range(size(40, full=400))))

@@ -15,9 +15,9 @@ from tests.simulation.operator_history import live
 
 import woodpecker as wp
 from woodpecker.cli.channel.verify import _verify
-from woodpecker.client import written
-from woodpecker.client.reader_walk import Walk
-from woodpecker.client.retry_budget import Stall
+from woodpecker.log.read import written
+from woodpecker.log.read.reader_walk import Walk
+from woodpecker.log.read.retry_budget import Stall
 from woodpecker.streaming.node import owner
 from woodpecker.testing.sim.weather import Fault
 
@@ -162,7 +162,9 @@ async def open_without_the_journals(history):
     # Once a journal has sealed the segment, everybody could read it.
     with (
         patch.object(owner, "fold_rest", cut_and_fold),
-        patch("woodpecker.logstore.maintenance.NodeMaintenance._seal", lambda *_: asyncio.sleep(1)),
+        patch(
+            "woodpecker.log.journal.maintenance.NodeMaintenance._seal", lambda *_: asyncio.sleep(1)
+        ),
     ):
         cluster.launch()
         for _ in range(90):

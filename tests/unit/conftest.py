@@ -4,10 +4,10 @@ from unittest.mock import patch
 
 import pytest
 
-from woodpecker.app import backup
-from woodpecker.app.backup.cutting import NoCut
-from woodpecker.app.backup.ends import plan_alone
-from woodpecker.app.backup.problems import texts_of
+from woodpecker.tools import backup
+from woodpecker.tools.backup.cutting import NoCut
+from woodpecker.tools.backup.ends import plan_alone
+from woodpecker.tools.backup.problems import texts_of
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def without_a_cut(monkeypatch):
     async def refuse(*_):
         raise NoCut("a test says so", is_final=True)
 
-    monkeypatch.setattr("woodpecker.app.backup.planning.find_cut", refuse)
+    monkeypatch.setattr("woodpecker.tools.backup.planning.find_cut", refuse)
     monkeypatch.setattr(backup.copying, "_copy_once", copy_silently)
 
 

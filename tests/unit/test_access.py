@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from woodpecker.base.security.credentials import make_access, nodes_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import make_access, nodes_of
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.storage.url import parse_store_url
 
 
 def test_what_is_given_wins_over_the_environment(tmp_path) -> None:

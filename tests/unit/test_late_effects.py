@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 from tests.unit.kafka.distant_kit import a_distant_service, set_trip_ms
 
-from woodpecker.app.backup.place import BackupRepository
 from woodpecker.app.client import connect_through
 from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.observability.base import SILENT
-from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.tools.backup.place import BackupRepository
 
 
 def is_caught_as_before(error):

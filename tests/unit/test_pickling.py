@@ -6,7 +6,7 @@ import copy
 import pickle
 
 import pytest
-from tests.unit.test_blocking_parity import blocking_client
+from tests.unit.blocking.test_blocking_parity import blocking_client
 
 import woodpecker as wp
 

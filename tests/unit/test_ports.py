@@ -8,13 +8,13 @@ import sys
 
 import pytest
 
+from woodpecker.base.host import ports
+from woodpecker.base.host.ports import HOST, MAX_RESERVATIONS, free_port, reserve
 from woodpecker.errors import Unavailable
-from woodpecker.host import ports
-from woodpecker.host.ports import HOST, MAX_RESERVATIONS, free_port, reserve
 
 CHOOSE = """
 import sys
-from woodpecker.host import ports
+from woodpecker.base.host import ports
 ports.PORTS = [int(sys.argv[1])]
 ports.free_port()
 """

@@ -37,37 +37,37 @@ from woodpecker.app.store.marker import (
 from woodpecker.app.store.pairing import PairingNotes
 from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
-from woodpecker.client.client import Client
-from woodpecker.client.environment import Environment
-from woodpecker.codec.records import StoreMarker
-from woodpecker.core.costs import is_billed
-from woodpecker.core.ids import Kind
+from woodpecker.base.host.filesystems import file_system_of, is_local
+from woodpecker.base.host.system import require_linux
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.file_pool import run_limited
+from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.base.runtime.waves import both
+from woodpecker.base.security import credentials as access_module
+from woodpecker.base.security.credentials import make_access
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
-from woodpecker.host.filesystems import file_system_of, is_local
-from woodpecker.host.system import require_linux
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.catalog import Catalog
-from woodpecker.metadata.instrumented import InstrumentedMetadata
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
-from woodpecker.metadata.objects import ObjectMetadata
-from woodpecker.metadata.sqlite import SqliteMetadata
+from woodpecker.log.client import Client
+from woodpecker.log.environment import Environment
+from woodpecker.log.formats.records import StoreMarker
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.catalog import Catalog
+from woodpecker.log.metadata.instrumented import InstrumentedMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.objects import ObjectMetadata
+from woodpecker.log.metadata.sqlite import SqliteMetadata
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.segments.base import SegmentStore
+from woodpecker.log.segments.file.store import FileSegments
+from woodpecker.log.segments.object.store import ObjectSegments
+from woodpecker.log.storage import cloud_forbidding
+from woodpecker.log.storage.base import ObjectStore
+from woodpecker.log.storage.instrumented import InstrumentedStore
+from woodpecker.log.storage.local_files import translate
+from woodpecker.log.storage.local_mount import exists
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.log.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.rpc import credentials as access_module
-from woodpecker.rpc.credentials import make_access
-from woodpecker.runtime.file_pool import run_limited
-from woodpecker.runtime.runtime import Runtime, SystemRuntime
-from woodpecker.runtime.waves import both
-from woodpecker.segments.base import SegmentStore
-from woodpecker.segments.file.store import FileSegments
-from woodpecker.segments.object.store import ObjectSegments
-from woodpecker.storage import cloud_forbidding
-from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.instrumented import InstrumentedStore
-from woodpecker.storage.local_files import translate
-from woodpecker.storage.local_mount import exists
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 
 # How long to try a bucket that the nodes named before reading through the nodes instead.
 REACH_TIMEOUT_S = 10.0
@@ -490,7 +490,7 @@ class _Parts:
             raise InvalidRequest(
                 "this client has no access to buckets: change the storage from a client that has credentials"
             )
-        from woodpecker.storage.cloud_config import store_address
+        from woodpecker.log.storage.cloud_config import store_address
 
         settings = parse_store_url(storage)
         if store_address(settings, os.environ) == store_address(self._settings, os.environ):

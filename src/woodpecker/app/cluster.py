@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import Unavailable
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.base import ObjectStore
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.storage.base import ObjectStore
 
 if TYPE_CHECKING:  # A client of a bucket or directory needs none of these.
     from woodpecker.app.store.proof import ProvenTransport
-    from woodpecker.codec.messages import Welcome
-    from woodpecker.metadata.nodes import NodeDirectory
-    from woodpecker.rpc.any_node import AnyNode
-    from woodpecker.rpc.base import Transport
-    from woodpecker.segments.quorum.store import QuorumSegments
+    from woodpecker.log.formats.messages import Welcome
+    from woodpecker.log.metadata.nodes import NodeDirectory
+    from woodpecker.log.rpc.any_node import AnyNode
+    from woodpecker.log.rpc.base import Transport
+    from woodpecker.log.segments.quorum.store import QuorumSegments
 
 
 class Cluster:
@@ -50,7 +50,7 @@ class Cluster:
     @property
     def directory(self) -> NodeDirectory:
         """The nodes registered in the store's metadata."""
-        from woodpecker.metadata.nodes import NodeDirectory
+        from woodpecker.log.metadata.nodes import NodeDirectory
 
         if self._directory is None:
             assert self.metadata is not None, "the client is open"
@@ -60,7 +60,7 @@ class Cluster:
     @property
     def segments(self) -> QuorumSegments:
         """The store of ``quorum`` segments. There is one, whatever storage they are sealed to."""
-        from woodpecker.segments.quorum.store import QuorumSegments
+        from woodpecker.log.segments.quorum.store import QuorumSegments
 
         if self._segments is None:
             self._segments = QuorumSegments(
@@ -70,7 +70,7 @@ class Cluster:
 
     def objects(self, url: str, storage: str) -> ObjectStore:
         """Return an object store that reads a bucket through the nodes."""
-        from woodpecker.storage.through_nodes import ThroughNodes
+        from woodpecker.log.storage.through_nodes import ThroughNodes
 
         return ThroughNodes(url, storage, self._nodes())
 
@@ -78,7 +78,7 @@ class Cluster:
     def transport(self) -> Transport:
         """The transport that connects to nodes of this store and refuses those of any other."""
         from woodpecker.app.store.proof import ProvenTransport
-        from woodpecker.rpc.tcp import TcpTransport
+        from woodpecker.log.rpc.tcp import TcpTransport
 
         if self._transport is None:
             far = TcpTransport(self._runtime, self._access, load_secrets=self._stored_secrets)
@@ -103,7 +103,7 @@ class Cluster:
         return () if rules is None else rules.secrets
 
     def _nodes(self) -> AnyNode:
-        from woodpecker.rpc.any_node import AnyNode
+        from woodpecker.log.rpc.any_node import AnyNode
 
         if self._any_node is None:
             self._any_node = AnyNode(self.transport, self._addresses, self._runtime)

@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from woodpecker.core.invalid_option import using_option
+from woodpecker.base.invalid_option import using_option
+from woodpecker.base.runtime.forks import import_grpc
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.security.credentials import Access, parse_address
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.rpc.credentials import Access, parse_address
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.forks import import_grpc
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.observability.levels import Level
     from woodpecker.streaming.transport.grpc_client import GrpcDialer
 

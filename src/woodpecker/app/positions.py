@@ -54,7 +54,7 @@ def partition_of(text: str) -> tuple[str, int | None]:
 
 def place_of(text: str) -> tuple[int | None, int | None]:
     """Parse a position as (Kafka timestamp, None) or (None, offset). Raises: InvalidRequest."""
-    from woodpecker.kafka.group_admin import EARLIEST, LATEST
+    from woodpecker.kafka.admin.group_admin import EARLIEST, LATEST
 
     if text in ("earliest", "latest"):
         return (EARLIEST if text == "earliest" else LATEST), None

@@ -10,15 +10,15 @@ import logging
 from collections.abc import Container, Iterable, Mapping
 from itertools import chain, repeat
 
-from woodpecker.client.channel_snapshots import SnapshotLog
-from woodpecker.client.environment import Environment
-from woodpecker.client.log import Log, snapshot_log_of
-from woodpecker.client.reader_start import acknowledged_tail
-from woodpecker.client.snapshot_checks import ADVICE, REPLACED_TRIES
-from woodpecker.core import channel_snapshots, snapshots
-from woodpecker.core.channel_snapshots import NOTHING, Head, Listing, Owner, Place
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, NotFound, Unavailable
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.environment import Environment
+from woodpecker.log.handle import Log, snapshot_log_of
+from woodpecker.log.read.reader_start import acknowledged_tail
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.snapshot_checks import ADVICE, REPLACED_TRIES
+from woodpecker.log.rules import channel_snapshots, snapshots
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Listing, Owner, Place
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.fold import Fold

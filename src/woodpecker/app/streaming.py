@@ -17,9 +17,9 @@ from woodpecker.app.dialing import (
     make_dialer,
     service_addresses,
 )
+from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.base.security.credentials import PathLike, make_access
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import PathLike, make_access
-from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 
 __all__ = [

@@ -6,8 +6,8 @@ import re
 import sys
 from datetime import datetime, timedelta
 
-from woodpecker.core.amounts import seconds_in
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.amounts import seconds_in
+from woodpecker.base.runtime.runtime import SystemRuntime
 
 HINT = "a time as 2026-01-31T12:00:00Z, 2026-01-31 or 1h (an hour ago)"
 

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
+from woodpecker.base.host.machine import forget_peak, peak_rss_mb
 from woodpecker.bench import loads
 from woodpecker.bench.figures import Slice, rate_figures
 from woodpecker.bench.nodes import NodesMeter
@@ -16,9 +17,8 @@ from woodpecker.bench.raw_file import RawFile
 from woodpecker.bench.raw_quorum import RawQuorum, raw_quorum
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.client import Client
-from woodpecker.client.writer import LogWriter
-from woodpecker.host.machine import forget_peak, peak_rss_mb
+from woodpecker.log.client import Client
+from woodpecker.log.write.writer import LogWriter
 
 SIZES = (100, 1024, 16_384, 1 << 20)
 IN_FLIGHT = (1, 8, 64, 1000)

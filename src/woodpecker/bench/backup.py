@@ -17,12 +17,12 @@ from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target, make_target
-from woodpecker.client.client import Client
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
+from woodpecker.log.client import Client
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 
 SIZE, AT_ONCE = 16_384, 64
 LOGS = CHANNELS = 4

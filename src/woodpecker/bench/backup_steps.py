@@ -8,23 +8,23 @@ import os
 import sys
 from collections.abc import AsyncIterator
 
-from woodpecker.app import backup
-from woodpecker.app.backup.channels import RestoredChannel
-from woodpecker.app.backup.parts import Parts, Restored, restore_parts
-from woodpecker.app.backup.sources import open_backup
 from woodpecker.app.client import connect, open_objects
+from woodpecker.base.host.machine import now, peak_rss_mb
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.bench.backup import SMALL
-from woodpecker.client.export import ExportReport
 from woodpecker.errors import Corrupt
-from woodpecker.host.machine import now, peak_rss_mb
+from woodpecker.log.export.export import ExportReport
+from woodpecker.log.storage.base import Buffer, ObjectInfo
+from woodpecker.log.storage.cloud_stream import PART_BYTES
+from woodpecker.log.storage.instrumented import InstrumentedStore
+from woodpecker.log.storage.names import is_record
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter
-from woodpecker.runtime.waves import in_pool
-from woodpecker.storage.base import Buffer, ObjectInfo
-from woodpecker.storage.cloud_stream import PART_BYTES
-from woodpecker.storage.instrumented import InstrumentedStore
-from woodpecker.storage.names import is_record
 from woodpecker.streaming import Standalone
+from woodpecker.tools import backup
+from woodpecker.tools.backup.channels import RestoredChannel
+from woodpecker.tools.backup.parts import Parts, Restored, restore_parts
+from woodpecker.tools.backup.sources import open_backup
 
 COPIES_AT_ONCE = 8
 

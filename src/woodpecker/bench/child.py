@@ -8,12 +8,12 @@ import sys
 from pathlib import Path
 
 from woodpecker.app.client import connect
+from woodpecker.base.host.machine import now
 from woodpecker.bench import sink
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import METADATA, STORE
-from woodpecker.client.client import Client
 from woodpecker.errors import Overloaded
-from woodpecker.host.machine import now
+from woodpecker.log.client import Client
 
 
 def _connect() -> Client:

@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from woodpecker.base.host.machine import cpu_seconds_of, now, rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.processes import HOST, free_port
 from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import Service, service
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now, rss_mb
 
 RATE_S = 200  # messages that are written meanwhile
 POLL_S = 2.0  # as the overview asks

@@ -10,9 +10,9 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import disk_bytes_of, now
 from woodpecker.bench.processes import HOST, free_port
 from woodpecker.bench.queues.crew import Crew, woodpecker_system
-from woodpecker.host.machine import disk_bytes_of, now
 from woodpecker.streaming.client.messages import Message
 
 JOBS, JOB_RATE, WORKERS = 400, 200, 2

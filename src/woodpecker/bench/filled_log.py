@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.target import Target
-from woodpecker.client.background import BackgroundWorker
-from woodpecker.client.client import Client
-from woodpecker.client.log import Log
+from woodpecker.log.client import Client
+from woodpecker.log.handle import Log
+from woodpecker.log.upkeep.background import BackgroundWorker
 
 
 async def filled(

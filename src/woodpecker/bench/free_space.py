@@ -8,8 +8,8 @@ from collections.abc import Awaitable
 from pathlib import Path
 from typing import TypeVar
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.tasks import cancel_and_wait
 
 RESERVE_BYTES, CHECK_S = 4_000_000_000, 0.25
 

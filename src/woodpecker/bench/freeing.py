@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from woodpecker.core.ids import Kind
 from woodpecker.errors import Unavailable
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.standalone import Standalone
 from woodpecker.testing.sim.stores import Stores, run_on_stores

@@ -9,14 +9,12 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Any
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.company.tenants import commit_request
 from woodpecker.bench.error_codes import check
 from woodpecker.bench.membership import Membership
-from woodpecker.codec.kafka_compression import crc32c
-from woodpecker.codec.kafka_records import TRANSACTIONAL, Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire import groups_api, transactions_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -25,6 +23,8 @@ from woodpecker.kafka.wire.records_api import (
     ProduceRequest,
     ProduceTopic,
 )
+from woodpecker.streaming.codec.kafka_compression import crc32c
+from woodpecker.streaming.codec.kafka_records import TRANSACTIONAL, Record, pack
 
 PARTITIONS = 8
 CRC_AT, ATTRIBUTES_AT, PRODUCER_AT = 17, 21, 43  # in the header of a batch

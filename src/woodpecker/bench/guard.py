@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TypeVar
 
+from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
 from woodpecker.bench.disk_use import bytes_of_a_byte, syncs_of_a_job
@@ -31,7 +32,6 @@ from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.report import Row
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, open_target
-from woodpecker.host.machine import cpu_seconds, now
 
 COLLAPSE, WARNING = 0.5, 0.8  # parts of the baseline
 MORE_TRIES = 2

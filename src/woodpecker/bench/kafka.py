@@ -14,6 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import cpu_seconds, cpu_seconds_of, now
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice, pair_ratio, rate_figures
@@ -27,8 +29,6 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import cpu_seconds, cpu_seconds_of, now
 
 OURS, CACHED, FORCED = "Woodpecker", "Kafka, page cache", "Kafka, synced"
 BATCH, AT_ONCE = 1024, 4

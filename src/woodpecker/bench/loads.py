@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
+from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.payloads import Payloads
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
-from woodpecker.host.machine import cpu_seconds, now
+from woodpecker.log.write.writer import LogWriter
 
 BATCH_BYTES = 1 << 20
 BATCH_ENTRIES = 10_000

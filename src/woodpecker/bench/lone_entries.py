@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.pairs import Measure
 from woodpecker.bench.target import Target
-from woodpecker.host.machine import cpu_seconds, now
 
 LOGS, ENTRY = 500, bytes(100)
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import cpu_seconds_of, now
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.pairs import Measure
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.target import Target
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import cpu_seconds_of, now
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
+from woodpecker.streaming.codec.kafka_records import Record, pack
 
 TOPIC, VALUE, TIME_MS = "bench", bytes(1024), 1_750_000_000_000
 TIMEOUT_MS = 30_000

@@ -6,12 +6,12 @@ import asyncio
 import os
 
 from woodpecker.app.streaming import make_dialer
+from woodpecker.base.host.machine import cpu_seconds_of, now, rss_mb
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import make_access
 from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import Service
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now, rss_mb
-from woodpecker.rpc.credentials import make_access
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.frames import DiscoverHello, MapChange
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.requests import AddPchannels

@@ -8,15 +8,15 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 
+from woodpecker.base.host.machine import cpu_seconds, now, open_descriptors, rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import latency_figures
 from woodpecker.bench.nodes import Nodes
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.client import Client
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
-from woodpecker.host.machine import cpu_seconds, now, open_descriptors, rss_mb
+from woodpecker.log.client import Client
+from woodpecker.log.write.writer import LogWriter
 
 AT_ONCE = 16
 IDLE_S = 5.0

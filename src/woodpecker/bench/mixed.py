@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from woodpecker.base.host.machine import forget_peak, now, peak_rss_mb
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, limits_of, size_text
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures, total
@@ -16,10 +17,9 @@ from woodpecker.bench.pairs import Plan, measure
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.client import Client
-from woodpecker.client.log import Log
-from woodpecker.client.writer import LogWriter
-from woodpecker.host.machine import forget_peak, now, peak_rss_mb
+from woodpecker.log.client import Client
+from woodpecker.log.handle import Log
+from woodpecker.log.write.writer import LogWriter
 
 BATCH_BYTES = 1 << 20
 LOOK_S = 0.01

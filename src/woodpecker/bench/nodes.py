@@ -9,17 +9,17 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from woodpecker.bench.processes import HOST, end, free_port, serving
-from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER, as_arguments
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.machine import (
+from woodpecker.base.host.children import WOODPECKER, as_arguments
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.machine import (
     cpu_seconds_of,
     forget_peak,
     open_descriptors,
     peak_rss_mb,
     rss_mb,
 )
+from woodpecker.bench.processes import HOST, end, free_port, serving
+from woodpecker.errors import Unavailable
 
 ASK_TIMEOUT_S = 5.0
 

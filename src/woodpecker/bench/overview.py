@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import now
+from woodpecker.base.host.programs import ProgramMissing
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, limits_of, size_text
 from woodpecker.bench.distant.distance import Distance
@@ -28,11 +30,9 @@ from woodpecker.bench.raw_object import PUT_BYTES
 from woodpecker.bench.report import FAILED, Report, Row, heading
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, make_target
-from woodpecker.client.log import Log
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import now
-from woodpecker.host.programs import ProgramMissing
+from woodpecker.log.handle import Log
+from woodpecker.log.write.writer import LogWriter
 
 BULK_BYTES, SINGLE_BYTES = 16 << 10, 1 << 10
 # A batch is atomic, so it is one request to a bucket. There the log gets batches of the size of the

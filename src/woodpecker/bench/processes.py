@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import IO
 
+from woodpecker.base.host.children import signal_when_orphaned
+from woodpecker.base.host.ports import HOST, free_port
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import signal_when_orphaned
-from woodpecker.host.ports import HOST, free_port
-from woodpecker.storage.url import without_secrets
+from woodpecker.log.storage.url import without_secrets
 
 __all__ = ["HOST", "child", "child_environment", "end", "free_port", "kill", "running", "serving"]
 

@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import user_and_kernel_seconds
 from woodpecker.bench import loads, stream
 from woodpecker.bench.append import Say
 from woodpecker.bench.lone_entries import lone_entries
@@ -28,7 +29,6 @@ from woodpecker.bench.report import Row
 from woodpecker.bench.stream_systems import service
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.machine import user_and_kernel_seconds
 
 SAMPLES_S, SHOWN = 300, 4
 SPY_TIMEOUT_S = 60

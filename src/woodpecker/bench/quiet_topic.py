@@ -19,6 +19,7 @@ from itertools import count, islice
 from statistics import median
 from typing import Any
 
+from woodpecker.base.host.machine import now, stolen_seconds
 from woodpecker.bench.figures import latency_figures, pair_ratio
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
@@ -26,7 +27,6 @@ from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import end_with_parent
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now, stolen_seconds
 from woodpecker.kafka.wire.frames import SIZE
 
 # In multiples of the plan's slice. Kafka's JVM is still compiling during the warm-up.

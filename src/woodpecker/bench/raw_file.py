@@ -15,10 +15,10 @@ from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
+from woodpecker.base.host.machine import cpu_seconds, now
+from woodpecker.base.host.syncs import sync_file
 from woodpecker.bench.figures import Slice
-from woodpecker.host.direct_file import DataFile, drop_cache
-from woodpecker.host.machine import cpu_seconds, now
-from woodpecker.host.syncs import sync_file
+from woodpecker.log.disk.direct_file import DataFile, drop_cache
 
 BLOCK_SIZES = (1 << 20, 4 << 20, 8 << 20)
 SMALL_BYTES = 4096

@@ -9,10 +9,10 @@ from typing import Any
 
 import obstore
 
+from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
-from woodpecker.host.machine import cpu_seconds, now
-from woodpecker.storage import cloud_config
-from woodpecker.storage.url import StoreSettings
+from woodpecker.log.storage import cloud_config
+from woodpecker.log.storage.url import StoreSettings
 
 PUT_BYTES = 4 << 20
 AT_ONCE = 8

@@ -15,10 +15,10 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.processes import child
 from woodpecker.bench.sink import SETUP, SOCKET_BYTES
-from woodpecker.host.machine import cpu_seconds, now
 
 BLOCK_SIZES = (256 << 10, 1 << 20, 4 << 20)
 WINDOW_BYTES = 16 << 20

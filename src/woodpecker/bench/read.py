@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
-from woodpecker.arrow import require_pyarrow
+from woodpecker.base.host.machine import cpu_seconds, forget_peak, now, peak_rss_mb
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.filled_log import filled
@@ -15,11 +15,11 @@ from woodpecker.bench.pairs import Pairs, Plan, measure
 from woodpecker.bench.raw_file import forget_cache, read_files
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.client import Client
-from woodpecker.client.log import Log
-from woodpecker.codec import keys
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import cpu_seconds, forget_peak, now, peak_rss_mb
+from woodpecker.log.client import Client
+from woodpecker.log.formats import keys
+from woodpecker.log.handle import Log
+from woodpecker.tables.arrow import require_pyarrow
 
 SIZES = (100, 1024, 16_384, 1 << 20)
 WAYS = ("batches", "payloads", "entries")

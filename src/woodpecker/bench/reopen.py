@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.processes import child
 from woodpecker.bench.raw_file import forget_cache, read_files
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import Corrupt
-from woodpecker.host.machine import now
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.bench.report import Row
-from woodpecker.core.costs import MONTH_S, RequestPrices
+from woodpecker.log.rules.costs import MONTH_S, RequestPrices
+from woodpecker.log.storage.cloud_stream import PART_BYTES
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter
-from woodpecker.storage.cloud_stream import PART_BYTES
 
 GIB = 1 << 30
 _PUTS = ("create", "replace", "write_stream")

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures
@@ -30,7 +31,6 @@ from woodpecker.bench.stream_systems import (
 )
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import now
 
 RATES = (1_000.0, 10_000.0, 50_000.0)
 BATCH_MESSAGES, BATCHES_AT_ONCE = 1024, 4

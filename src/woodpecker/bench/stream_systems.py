@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench import loads
 from woodpecker.bench.peers import nats
 from woodpecker.bench.peers.base import PeerPlace
 from woodpecker.bench.processes import HOST, free_port, serving
-from woodpecker.client.log import Log
-from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
-from woodpecker.host.children import WOODPECKER
+from woodpecker.log.handle import Log
+from woodpecker.log.write.writer import LogWriter
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.write.producer import Producer

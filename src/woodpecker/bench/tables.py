@@ -18,8 +18,7 @@ import pyarrow as pa
 
 from woodpecker.app import client as logs
 from woodpecker.app import streaming
-from woodpecker.arrow import notices
-from woodpecker.arrow.stream import ArrowStream
+from woodpecker.base.host.machine import cpu_seconds, now, peak_rss_mb
 from woodpecker.bench import kafka
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, total
@@ -32,14 +31,15 @@ from woodpecker.bench.processes import (
 )
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.log import Log
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import cpu_seconds, now, peak_rss_mb
-from woodpecker.kafka import client as kafka_client
+from woodpecker.kafka.admin import client as kafka_client
 from woodpecker.kafka.wire import records_api
+from woodpecker.log.handle import Log
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.values import Position
+from woodpecker.tables.arrow import notices
+from woodpecker.tables.arrow.stream import ArrowStream
 
 ENTRY_BYTES = 100
 TOPIC = "orders"

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import latency_figures
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import child
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
-from woodpecker.client.log import Log
-from woodpecker.host.machine import now
+from woodpecker.log.handle import Log
 
 SETTLE_S = 0.3  # a reader has begun to wait by then
 GAP_S = 0.002

@@ -15,18 +15,18 @@ from typing import Any
 
 from woodpecker.app.client import connect
 from woodpecker.app.store.urls import as_url
+from woodpecker.base.host.local_paths import scheme_of
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.bench.nodes import Nodes, started_nodes
 from woodpecker.bench.raw_object import RawStore
 from woodpecker.bench.requests import Requests
 from woodpecker.bench.stopping import to_the_end
-from woodpecker.client.client import Client
-from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.host.local_paths import scheme_of
+from woodpecker.log.client import Client
+from woodpecker.log.handle import Log
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.url import StoreSettings, parse_store_url
 from woodpecker.observability.base import SILENT
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.url import StoreSettings, parse_store_url
 
 NEVER_FULL: dict[str, Any] = {"segment_max_bytes": 16 << 30, "segment_max_blocks": 1_000_000}
 
@@ -146,7 +146,7 @@ async def _remove_metadata(url: str) -> None:
     if url.startswith("file:"):
         shutil.rmtree(parse_store_url(url).path, ignore_errors=True)
     elif url.startswith("etcd:"):
-        from woodpecker.metadata.etcd_url import open_etcd  # noqa: PLC0415  an extra
+        from woodpecker.log.metadata.etcd_url import open_etcd  # noqa: PLC0415  an extra
 
         store = open_etcd(url, SystemRuntime(), os.environ)
         try:

@@ -20,6 +20,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
@@ -33,7 +34,6 @@ from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.report import Row
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, open_target
-from woodpecker.host.machine import now
 
 PARTITIONS, PRODUCERS, PAYLOAD = 4, 8, bytes(1024)
 PAUSE_S = 0.02

@@ -42,28 +42,28 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Self
 
 from woodpecker.app import client
-from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
+from woodpecker.base.runtime.portal import Portal
+from woodpecker.base.runtime.senders import closing_after
 from woodpecker.blocking.arrow import ArrowStream
 from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror, unchanging
 from woodpecker.blocking.replica import FunctionsInThread, Replica
-from woodpecker.client import client as client_module
-from woodpecker.client import cursor as cursor_module
-from woodpecker.client import log as log_module
-from woodpecker.client import objects as objects_module
-from woodpecker.client import writer as writer_module
-from woodpecker.client.batch import Batch
-from woodpecker.client.entry import Entry, HeaderInput
-from woodpecker.client.replica import Apply, ReplicaOptions
-from woodpecker.client.replica_base import UseFile
 from woodpecker.errors import Closed, WoodpeckerError
+from woodpecker.log import client as client_module
+from woodpecker.log import cursor as cursor_module
+from woodpecker.log import handle as log_module
+from woodpecker.log import objects as objects_module
+from woodpecker.log.entry import Entry, HeaderInput
+from woodpecker.log.read.batch import Batch
+from woodpecker.log.replicas.replica import Apply, ReplicaOptions
+from woodpecker.log.replicas.replica_base import UseFile
+from woodpecker.log.storage.url import OptionValue
+from woodpecker.log.write import writer as writer_module
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.runtime.portal import Portal
-from woodpecker.runtime.senders import closing_after
-from woodpecker.storage.url import OptionValue
+from woodpecker.tables.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.blocking import streaming
+    from woodpecker.tables.arrow.schemas import SchemaInput
 
 __all__ = [
     "ArrowStream",

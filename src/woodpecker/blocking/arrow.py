@@ -6,13 +6,13 @@ import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
+from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Facade, Shown, Walk
-from woodpecker.runtime.portal import Portal
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from woodpecker.arrow import stream
+    from woodpecker.tables.arrow import stream
 
 P = ParamSpec("P")
 A = TypeVar("A")

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from woodpecker import blocking
+from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.facade import Handle, Shown, mirror
-from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.portal import Portal
+from woodpecker.log.handle import Log
 from woodpecker.streaming.client.replicas import replica
 from woodpecker.streaming.client.replicas.snapshots import Run, run_here
 from woodpecker.streaming.core.values import Position

@@ -12,9 +12,9 @@ from contextlib import suppress
 from operator import length_hint
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
 
+from woodpecker.base.runtime.portal import Portal
+from woodpecker.base.runtime.senders import Submissions, WatchedFuture, closing_after
 from woodpecker.errors import Closed
-from woodpecker.runtime.portal import Portal
-from woodpecker.runtime.senders import Submissions, WatchedFuture, closing_after
 
 P = ParamSpec("P")
 T = TypeVar("T")

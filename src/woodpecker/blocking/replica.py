@@ -9,12 +9,12 @@ from contextvars import ContextVar
 from functools import partial
 from typing import IO, Any, TypeVar
 
+from woodpecker.base.runtime.portal import Portal
+from woodpecker.base.runtime.threads import Threads
 from woodpecker.blocking.facade import Handle, Shown, mirror
-from woodpecker.client import replica
-from woodpecker.client.replica_base import StateFunctions, UseFile
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.portal import Portal
-from woodpecker.runtime.threads import Threads
+from woodpecker.log.replicas import replica
+from woodpecker.log.replicas.replica_base import StateFunctions, UseFile
 
 T = TypeVar("T")
 

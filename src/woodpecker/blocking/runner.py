@@ -6,9 +6,9 @@ import contextvars
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor, as_completed
 
+from woodpecker.base.runtime.portal import Portal
+from woodpecker.base.runtime.thread_starts import is_refusal, no_thread
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.portal import Portal
-from woodpecker.runtime.thread_starts import is_refusal, no_thread
 from woodpecker.streaming.client.queues.job_results import Job, abandon, call_job
 from woodpecker.streaming.client.queues.runner import THREAD_NAME, Runner
 

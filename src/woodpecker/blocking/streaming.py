@@ -34,14 +34,14 @@ from typing import (
 
 from woodpecker import blocking
 from woodpecker.app import streaming
+from woodpecker.base.runtime.portal import Portal
 from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.channel_replica import ChannelReplica, log_and_runner
 from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of, unchanging
 from woodpecker.blocking.replica import FunctionsInThread
 from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
-from woodpecker.client.replica_base import UseFile
 from woodpecker.errors import Closed, InvalidRequest
-from woodpecker.runtime.portal import Portal
+from woodpecker.log.replicas.replica_base import UseFile
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
 from woodpecker.streaming.client import client as client_module

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.commands import CommandGroup
@@ -82,7 +82,7 @@ def _bench(app: CommandGroup) -> None:
 
 
 def _sim(app: CommandGroup) -> None:
-    from woodpecker.cli.dev import sim
+    from tests.kit.sim import __main__ as sim
 
     app.add_typer(sim.app, name="sim")
 

@@ -59,7 +59,7 @@ def explain(ctx: typer.Context) -> None:
 def _without_secrets(name: str, value: Value) -> Value:
     """A URL may carry keys in its query, and a password before '@'."""
     if name == "schema_registry" and isinstance(value, str):
-        from woodpecker.schemas.registry import without_login
+        from woodpecker.tables.schemas.registry import without_login
 
         return without_login(value)
     if name == "streaming.oauth_proxy" and isinstance(value, str):

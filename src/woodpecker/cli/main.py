@@ -16,11 +16,11 @@ from typing import Annotated, Any, TextIO, cast
 import typer
 from typer.core import TyperGroup
 
+from woodpecker.base.host.system import print_in_utf8
 from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
-from woodpecker.host.system import print_in_utf8
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
 YOUNG_OBJECTS = 50_000

@@ -19,16 +19,16 @@ from pathlib import Path
 from typing import Any, cast
 
 from woodpecker.app.store.urls import as_url
+from woodpecker.base.amounts import other_forms, whole_number
+from woodpecker.base.host.home import expanded, home_of
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import decode_text, named, setting_of
 from woodpecker.config import paths
 from woodpecker.config.table import PREFIX, SETTINGS, Setting, Value, bounds_text
-from woodpecker.core.amounts import other_forms, whole_number
-from woodpecker.core.manifest import Options
-from woodpecker.core.options import BOUNDS, make_options
-from woodpecker.core.text import decode_text, named, setting_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.home import expanded, home_of
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.storage.url import nearest, without_secrets
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.options import BOUNDS, make_options
+from woodpecker.log.storage.url import nearest, without_secrets
 
 __all__ = ["SETTINGS", "Config", "Setting", "Value", "bounds_text", "load", "parse_option"]
 

@@ -9,8 +9,8 @@ from functools import cache
 from pathlib import Path
 
 from woodpecker.app.store.urls import is_address
+from woodpecker.base.host.local_paths import local_path
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.local_paths import local_path
 
 PATHS = (
     "store", "metadata", "buffer", "logstore.dir",

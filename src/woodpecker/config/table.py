@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from woodpecker.core.manifest import Options
-from woodpecker.core.options import BOUNDS, Bound
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.options import BOUNDS, Bound
 from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS

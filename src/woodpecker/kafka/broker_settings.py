@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka import share_settings
-from woodpecker.kafka.groups import consumer
+from woodpecker.kafka.groups import consumer, share_settings
 from woodpecker.kafka.groups.values import FIRST_WAIT_MS, SESSION_MAX_MS, SESSION_MIN_MS
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.core.write.kafka_admission import BATCH_MAX_BYTES

@@ -28,8 +28,8 @@ from woodpecker.kafka.api import (
     transactions,
     unsupported,
 )
+from woodpecker.kafka.connection.running_changes import CHANGED_BY
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.running_changes import CHANGED_BY
 from woodpecker.kafka.wire import (
     acls_api,
     cluster_api,

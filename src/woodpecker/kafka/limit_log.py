@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.wire.errors import Error
 
 WINDOW_MS = 60_000

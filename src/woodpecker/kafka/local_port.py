@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
@@ -15,6 +14,7 @@ from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords

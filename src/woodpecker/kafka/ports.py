@@ -19,12 +19,12 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_records import BatchHead
-from woodpecker.core.ids import MAX_NAME_CHARS
-from woodpecker.kafka.catch_up import CatchUpPace
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.kafka.fetch.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.auth.read_rates import Rates
+from woodpecker.streaming.codec.kafka_records import BatchHead
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.participant import Verified
@@ -136,7 +136,7 @@ class Topic:
         settings: The settings that were given explicitly, by Kafka's names (``retention.ms``).
         active: The names of those that were activated (``topic_settings.NEED_ACTIVATION``).
         inherited_retention_ms: The cluster's default, if the topic follows it.
-        replication_factor: The factor that it has declared (``replicas.py``).
+        replication_factor: The factor that it has declared (``topics/replicas.py``).
     """
 
     name: str
@@ -243,7 +243,7 @@ class BatchRules:
 
 
 class NewBatch(Struct, frozen=True):
-    """Holds a produced record batch (magic 2) that ``codec/kafka_records.py`` has validated.
+    """Holds a produced record batch (magic 2) that ``streaming/codec/kafka_records.py`` has validated.
 
     Attributes:
         data: The whole batch as it was sent, compressed or not, up to 16 MiB.

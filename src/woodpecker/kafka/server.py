@@ -10,26 +10,33 @@ from collections.abc import Callable, Sequence, Sized
 from dataclasses import replace
 from operator import attrgetter
 
+from woodpecker.base.host.machine import open_files_limit
+from woodpecker.base.host.sockets import reset
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.machine import open_files_limit
-from woodpecker.host.sockets import reset
-from woodpecker.kafka.acceptor import Acceptor
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
-from woodpecker.kafka.connection import LINGER_S, Answer, AtOnce, KafkaConnection, Producing, Shared
-from woodpecker.kafka.connection_limit import connection_limit
+from woodpecker.kafka.connection.acceptor import Acceptor
+from woodpecker.kafka.connection.connection import (
+    LINGER_S,
+    Answer,
+    AtOnce,
+    KafkaConnection,
+    Producing,
+    Shared,
+)
+from woodpecker.kafka.connection.connection_limit import connection_limit
+from woodpecker.kafka.connection.producer_watch import SAMPLE_MS, ProducerWatch
+from woodpecker.kafka.connection.request_shares import RequestShares
+from woodpecker.kafka.connection.session import KafkaConnectionState
+from woodpecker.kafka.connection.stalled_producers import StalledProducers, may_matter
+from woodpecker.kafka.connection.tls_stream import QUEUED_MOST, Handshakes, TlsStream
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer, answer_at_once
-from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
-from woodpecker.kafka.request_shares import RequestShares
-from woodpecker.kafka.session import KafkaConnectionState
-from woodpecker.kafka.share_session import ShareSessions
-from woodpecker.kafka.stalled_producers import StalledProducers, may_matter
-from woodpecker.kafka.tls_stream import QUEUED_MOST, Handshakes, TlsStream
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Kind, Scheduler
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.kafka.groups.share_session import ShareSessions
 
 CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.

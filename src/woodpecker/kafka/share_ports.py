@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.queues.spans import Range
 from woodpecker.streaming.requests.groups import ShareGroupSettings

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Hashable
 from typing import TypeVar
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 
 AGAIN_MS = 60_000
 MOST = 1_000  # things and addresses that are remembered

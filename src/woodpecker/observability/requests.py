@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Histogram
-from woodpecker.runtime.runtime import Runtime
 
 
 class Requests:

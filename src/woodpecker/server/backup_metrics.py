@@ -8,12 +8,12 @@ from contextlib import suppress
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from woodpecker.codec.records import LastBackup
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.last_backup import load_last_backup
+from woodpecker.log.formats.records import LastBackup
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.last_backup import load_last_backup
 from woodpecker.observability.prometheus import PREFIX
-from woodpecker.runtime.runtime import Runtime
 
 AGE = "backup_age_seconds"
 READ_MS = 60_000

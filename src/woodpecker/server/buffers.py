@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from woodpecker.host.buffer_pool import BUFFERS, LIBRARY_LIMIT_BYTES, BufferPool
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.host.buffer_pool import BUFFERS, LIBRARY_LIMIT_BYTES, BufferPool
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.node.memory import MemoryBudget
 
 ROUND_MS = 1_000.0

@@ -16,12 +16,12 @@ from urllib.request import Request
 
 import msgspec
 
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.retry import delay_ms
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.host.direct_http import open_directly
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.retry import delay_ms
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
 
 END_S = 12.0
 PAGE_S = 2.0

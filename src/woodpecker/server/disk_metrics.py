@@ -11,10 +11,10 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from woodpecker.app.store.urls import as_url
+from woodpecker.base.runtime.thread_starts import try_to_start
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.observability.prometheus import PREFIX
-from woodpecker.runtime.thread_starts import try_to_start
-from woodpecker.storage.url import parse_store_url
 
 USED, FREE = "disk_used_bytes", "disk_free_bytes"
 WAIT_S = 1.0

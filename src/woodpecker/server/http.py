@@ -22,11 +22,11 @@ from dataclasses import field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Protocol
 
+from woodpecker.base.host.sockets import keep_alive
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.errors import Unavailable
-from woodpecker.host.sockets import keep_alive
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.server.http_tls import HttpTls
 
 CONNECTIONS = 16

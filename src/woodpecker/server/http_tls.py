@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import Certificates, server_context
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import Certificates, server_context
 
 HANDSHAKE = b"\x16"  # The first byte that every TLS client sends.
 _ADVICE = b"this port uses TLS: connect with https://\n"

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
-from woodpecker.host.memory import READ_AHEAD, WINDOWS, WINDOWS_MOST_BYTES, available_bytes
-from woodpecker.logstore.settings import NodeSettings
+from woodpecker.base.host.memory import READ_AHEAD, WINDOWS, WINDOWS_MOST_BYTES, available_bytes
+from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.archive.key_map import keys_within
 from woodpecker.streaming.core.archive.pacing import FEWEST_UPLOADS

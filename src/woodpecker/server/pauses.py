@@ -5,12 +5,12 @@ from __future__ import annotations
 import gc
 import sys
 
-from woodpecker.host.allocator import heap_trimmer
-from woodpecker.host.garbage import GARBAGE
-from woodpecker.host.memory import available_bytes
+from woodpecker.base.host.allocator import heap_trimmer
+from woodpecker.base.host.garbage import GARBAGE
+from woodpecker.base.host.memory import available_bytes
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Histogram
-from woodpecker.runtime.runtime import Runtime
 
 PROBE_MS = 100.0
 YOUNG_MS = 250.0

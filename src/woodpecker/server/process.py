@@ -22,13 +22,16 @@ from prometheus_client.registry import Collector
 
 from woodpecker import __version__
 from woodpecker.app.client import check_for_server, connect, race_again
-from woodpecker.client.client import Client
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.client import Client
+
+# A request may be the first to open a bucket, and must not wait for its adapter to be imported.
+from woodpecker.log.storage import cloud  # noqa: F401
 from woodpecker.server.backup_metrics import BackupCollector
 from woodpecker.server.child import Child
 from woodpecker.server.disk_metrics import DiskCollector
@@ -43,9 +46,6 @@ from woodpecker.server.page_names import (
 )
 from woodpecker.server.pauses import measure_loop_lag
 from woodpecker.server.tally import Tally
-
-# A request may be the first to open a bucket, and must not wait for its adapter to be imported.
-from woodpecker.storage import cloud  # noqa: F401
 
 CLOSE_TIMEOUT_S = 20.0
 # SeaweedFS makes the loser of a race wait for seconds, which must not delay every start.

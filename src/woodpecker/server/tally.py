@@ -14,7 +14,7 @@ from prometheus_client import Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import INF, floatToGoString
 
-from woodpecker.core.costs import price_of
+from woodpecker.log.rules.costs import price_of
 from woodpecker.observability.base import Field
 from woodpecker.observability.logging import LoggingObserver
 from woodpecker.observability.names import KNOWN_LABELS, Counter, Event, Gauge, Histogram

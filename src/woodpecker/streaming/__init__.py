@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from woodpecker.app.streaming import connect
-    from woodpecker.iceberg import Appended
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
@@ -29,6 +28,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.core.broadcast_origin import BroadcastOrigin
     from woodpecker.streaming.core.values import Position, Where
     from woodpecker.streaming.standalone import Standalone
+    from woodpecker.tables.iceberg import Appended
 
 __all__ = [
     "Appended",

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport

@@ -6,20 +6,20 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any
 
-from woodpecker.client.client import Client
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import NodeRecord as JournalRecord
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.proofs import ProofDesk
-from woodpecker.metadata.restores import refuse_unfinished_restore
+from woodpecker.log.client import Client
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.proofs import ProofDesk
+from woodpecker.log.metadata.restores import refuse_unfinished_restore
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import NodeRecord as JournalRecord
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Gauge
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.connection.routing import Routing

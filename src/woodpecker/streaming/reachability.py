@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Unavailable, WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from woodpecker.core.costs import is_billed
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.costs import is_billed
 
 MIB = 1 << 20
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Self
 
-from woodpecker.client.client import Client
-from woodpecker.core.costs import is_billed
 from woodpecker.errors import Closed, InvalidRequest
+from woodpecker.log.client import Client
+from woodpecker.log.rules.costs import is_billed
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata import sole_service

@@ -2,7 +2,7 @@
 
 A copy of a store holds the records of the original's processes, with addresses where they may live. A coordinator
 started on it would give out pchannels to them, and so fence every channel of the original. Hence the first word to
-each process is a question that only one with our store can answer (``core/proofs.py``); it is asked again once a
+each process is a question that only one with our store can answer (``log/rules/proofs.py``); it is asked again once a
 stream or call has failed, for another process may be there since.
 """
 
@@ -13,13 +13,13 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
-from woodpecker.core.proofs import Proof
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.proofs import is_same_store, is_written
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.proofs import is_same_store, is_written
+from woodpecker.log.rules.proofs import Proof
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused

@@ -11,15 +11,15 @@ import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from woodpecker.codec.kafka_records import (
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.codec.broadcast_origin import as_copy
+from woodpecker.streaming.codec.kafka_records import (
     BROADCAST_EPOCH,
     OpenBatch,
     RecordColumns,
     RecordHeaders,
     read_head,
 )
-from woodpecker.errors import Corrupt
-from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
 from woodpecker.streaming.core.values import TOMBSTONE, Properties
 from woodpecker.streaming.frames import Data, Messages

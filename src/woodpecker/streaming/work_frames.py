@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import ANYTHING, Start, Where

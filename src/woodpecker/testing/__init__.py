@@ -15,5 +15,5 @@
 
 from pathlib import Path
 
-# What is in `internal` can be named without it, as before: python -m woodpecker.testing.model
+# What is in `internal` can be named without it, as before: python -m tests.kit.model
 __path__.append(str(Path(__file__).parent / "internal"))

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from woodpecker.errors import Unavailable
-from woodpecker.logstore.disk import UNIT_BYTES
+from woodpecker.log.journal.disk import UNIT_BYTES
 
 SECTOR_BYTES = 512
 

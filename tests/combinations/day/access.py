@@ -12,9 +12,8 @@ from tests.combinations.day.clients.base import Login, Reason, Refused, refused
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.feature import Feature
 from tests.combinations.day.topics import NEIGHBOUR, TOPIC, Topic
-
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.oidc import OidcServer, install_oidc_provider
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.oidc import OidcServer, install_oidc_provider
 
 PASSWORD = "chosen by the reader"
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 
 from tests.combinations.day.clients.base import TIMEOUT_S
 from tests.combinations.day.topics import NEIGHBOUR, Topic
+from tests.kit.faults.archive_kills import fold_of
 
 import woodpecker as wp
-from woodpecker.testing.internal.faults.archive_kills import fold_of
 
 JOINED_BYTES = 44_000  # two of the day's waves
 SETTINGS = (

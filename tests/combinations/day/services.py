@@ -14,11 +14,11 @@ from pathlib import Path
 from tests.combinations.day.clients.base import TIMEOUT_S
 from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.topics import TOPIC
+from tests.kit.servers.member import WOODPECKER, MemberNode
 
-from woodpecker.host.direct_http import open_directly
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context
-from woodpecker.testing.servers.member import WOODPECKER, MemberNode
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context
 from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 

@@ -8,9 +8,9 @@ import uuid
 from dataclasses import dataclass
 
 from tests.combinations.day.feature import Feature
+from tests.kit.servers.etcd import EtcdCluster
 
 import woodpecker as wp
-from woodpecker.testing.servers.etcd import EtcdCluster
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 

@@ -19,12 +19,12 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
+from tests.kit.stream_sim import town
 from tests.unit.streaming.split_kit import run_cluster
 
-from woodpecker.client.writer import pacer_of
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.requests import DescribeCluster
-from woodpecker.testing.internal.stream_sim import town
 
 PARTITIONS, PAYMENTS = 12, 3
 PACE_S = 2.0

@@ -8,12 +8,12 @@ import random
 import pytest
 from tests.combinations.growth.elastic import PARTITIONS, SPREAD_S, simulate
 from tests.combinations.growth.test_simulated import use_journals
+from tests.kit.kafka_sim.ailments import ailing
 from tests.seeds import seeds
-from tests.unit.backup.kit import back_up
+from tests.unit.tools.backup.kit import back_up
 
-from woodpecker.core.ids import Kind
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.testing.internal.kafka_sim.ailments import ailing
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.ids import Kind
 
 pytestmark = [pytest.mark.deep, pytest.mark.parametrize("seed", seeds(1))]
 

@@ -13,12 +13,12 @@ from tests.combinations.stateful.reference import ABORTED, require, require_equa
 from tests.combinations.stateful.sending import Broadcast, KafkaTransaction, Produce, Send
 from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import COMPACTION, NAME
+from tests.kit.kafka_sim.client import Failed
 
 import woodpecker as wp
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import ChangeChannel
-from woodpecker.testing.internal.kafka_sim.client import Failed
 
 # ``known_faults.py`` imports this module with a release that has no default retention.
 with suppress(ImportError):

@@ -12,9 +12,9 @@ from tests.combinations.stateful.kafka_client import KafkaClient
 from tests.combinations.stateful.reference import Entry, require
 from tests.combinations.stateful.splitting import send_order, split_order
 from tests.combinations.stateful.step import Step, one_of
+from tests.kit.kafka_sim.client import Failed
 
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.testing.internal.kafka_sim.client import Failed
 
 RELAY, JOBS, LEDGER = "relay", "jobs", "ledger"
 PARTITIONS, MOST_CHANGES, LONG_S = 3, 150, 1_000_000

@@ -12,12 +12,14 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import msgspec
+from tests.kit.stream_sim import brokers
+from tests.kit.stream_sim.plan import Plan
+from tests.kit.stream_sim.town import Town, serve
 
-from woodpecker.app import backup
-from woodpecker.client.client import Client
-from woodpecker.core.ids import Kind
-from woodpecker.metadata.catalog import Catalog
-from woodpecker.rpc.credentials import Access
+from woodpecker.base.security.credentials import Access
+from woodpecker.log.client import Client
+from woodpecker.log.metadata.catalog import Catalog
+from woodpecker.log.rules.ids import Kind
 from woodpecker.server.console import groups
 from woodpecker.server.console.backend import Backend, View
 from woodpecker.server.console.brokers import Brokers
@@ -26,11 +28,9 @@ from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.internal.stream_sim import brokers
-from woodpecker.testing.internal.stream_sim.plan import Plan
-from woodpecker.testing.internal.stream_sim.town import Town, serve
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.weather import Weather
+from woodpecker.tools import backup
 
 LARGE_BYTES = 3_000
 # A leader that takes over sooner than this has ticks ahead of the clock, so times would be inexact.
@@ -90,7 +90,7 @@ class _ShortDisk:
 
     async def measure(self, storage):
         # ``known_faults.py`` uses releases that do not have this module.
-        from woodpecker.core.disk_space import DiskSpace
+        from woodpecker.log.rules.disk_space import DiskSpace
 
         return DiskSpace(total_bytes=1_000_000, free_bytes=140_000, headroom_bytes=100_000)
 
@@ -242,7 +242,7 @@ class Cluster:
     def ailing(self, name, ailment):
         """Return a context in which one member has trouble with the store."""
         # ``known_faults.py`` uses releases that do not have this module.
-        from woodpecker.testing.internal.kafka_sim.ailments import ailing
+        from tests.kit.kafka_sim.ailments import ailing
 
         return ailing(self.town, ailment, [self._members[name]], 1)
 
@@ -271,9 +271,9 @@ class Cluster:
     async def bring_back(self, directory, name, client):
         """Restore one channel into this cluster."""
         # ``known_faults.py`` uses releases that do not have these modules.
-        from woodpecker.app.backup.parts import Parts, restore_parts
-        from woodpecker.app.backup.restoring import Choices
-        from woodpecker.app.backup.sources import DirectorySource
+        from woodpecker.tools.backup.parts import Parts, restore_parts
+        from woodpecker.tools.backup.restoring import Choices
+        from woodpecker.tools.backup.sources import DirectorySource
 
         source, parts = DirectorySource(directory), Parts(channels={name: name})
         async with self._new_machine("restore").client(background=False) as store:

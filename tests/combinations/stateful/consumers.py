@@ -6,7 +6,7 @@ import asyncio
 
 from tests.combinations.stateful.reference import Row, require
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 
 # The manual gives a running reader 30 seconds to find a new partition.
 PATIENCE_S = 35

@@ -10,14 +10,21 @@ from types import SimpleNamespace
 
 from crc32c import crc32c
 from tests.combinations.stateful.reference import Row
+from tests.kit.kafka_sim.client import GROUP, TRANSACTION, Failed, SimClient
+from tests.kit.kafka_sim.ledger import Ledger, Partition, Topic
+from tests.kit.kafka_sim.readers import batches_in
 
-from woodpecker.codec.kafka_records import CONTROL, TRANSACTIONAL, Record, pack, read_head, unpack
 from woodpecker.kafka.wire import groups_api, records_api, topics_api, transactions_api
 from woodpecker.kafka.wire import transaction_admin_api as admin_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.testing.internal.kafka_sim.client import GROUP, TRANSACTION, Failed, SimClient
-from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition, Topic
-from woodpecker.testing.internal.kafka_sim.readers import batches_in
+from woodpecker.streaming.codec.kafka_records import (
+    CONTROL,
+    TRANSACTIONAL,
+    Record,
+    pack,
+    read_head,
+    unpack,
+)
 
 EARLIEST, LATEST = -2, -1
 GROUP_ID, TRANSACTIONAL_ID = "group", "writer"

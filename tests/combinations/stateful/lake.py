@@ -8,16 +8,16 @@ from dataclasses import dataclass, field
 import pyarrow as pa
 from tests.combinations.stateful.reference import Row
 
-from woodpecker.arrow.payloads import Form
 from woodpecker.errors import Conflict, OutcomeUnknown
-from woodpecker.iceberg import Appended
-from woodpecker.iceberg.conversion import own_columns
-from woodpecker.iceberg.core import progress as rules
-from woodpecker.iceberg.core.gaps import Kind
-from woodpecker.iceberg.options import Options
-from woodpecker.iceberg.room import Room
-from woodpecker.iceberg.sink import Sink
 from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
+from woodpecker.tables.arrow.payloads import Form
+from woodpecker.tables.iceberg import Appended
+from woodpecker.tables.iceberg.conversion import own_columns
+from woodpecker.tables.iceberg.core import progress as rules
+from woodpecker.tables.iceberg.core.gaps import Kind
+from woodpecker.tables.iceberg.options import Options
+from woodpecker.tables.iceberg.room import Room
+from woodpecker.tables.iceberg.sink import Sink
 
 TABLE = "lake.orders"
 REQUEST_S = 0.003

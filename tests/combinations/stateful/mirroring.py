@@ -11,8 +11,8 @@ from tests.combinations.stateful.reference import MARKER, Channel, Entry, Policy
 from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import NAME
 
-from woodpecker.codec.kafka_records import TRANSACTIONAL, Record
 from woodpecker.errors import Conflict
+from woodpecker.streaming.codec.kafka_records import TRANSACTIONAL, Record
 
 ZSTD = 4
 

@@ -18,7 +18,7 @@ from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import NAME
 
 import woodpecker as wp
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server.console.groups import SHARED_MS
 
 READERS = {}

@@ -17,10 +17,10 @@ from tests.combinations.stateful.reference import (
 )
 from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import NAME, NEIGHBOUR
+from tests.kit.kafka_sim.client import Failed
 
 import woodpecker as wp
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.testing.internal.kafka_sim.client import Failed
 
 
 def messages_of(entries):

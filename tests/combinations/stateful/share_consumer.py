@@ -5,16 +5,16 @@ from __future__ import annotations
 import itertools
 
 from tests.combinations.stateful.reference import Row, require
+from tests.kit.kafka_sim.client import GROUP, SimClient
+from tests.kit.kafka_sim.ledger import Ledger, Partition, Topic
+from tests.kit.kafka_sim.readers import batches_in
+from tests.kit.queue_sim.shares import SessionClient
 
-from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_groups_api import ShareHeartbeatRequest
+from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming.core.queues.rules import RECLAIM_MS
-from woodpecker.testing.internal.kafka_sim.client import GROUP, SimClient
-from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition, Topic
-from woodpecker.testing.internal.kafka_sim.readers import batches_in
-from woodpecker.testing.internal.queue_sim.shares import SessionClient
 
 JOIN, LEAVE = 0, -1
 # A new leader delivers nothing while workers may still reclaim their messages [C84].

@@ -12,7 +12,7 @@ from tests.combinations.stateful.reference import COMMITTED, Subscription, requi
 from tests.combinations.stateful.step import Step, one_of
 
 import woodpecker as wp
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 
 RUNNING = "sink"
 

@@ -9,10 +9,10 @@ from tests.combinations.stateful.administration import RETRIED, Restart, note_le
 from tests.combinations.stateful.reference import require
 from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import FILLER
+from tests.kit.stream_sim.town import SlotDialer
 
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import CreateChannel
-from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
 # ``known_faults.py`` imports this module with a release that cannot split, and draws no such step.
 with suppress(ImportError):

@@ -6,12 +6,12 @@ from contextlib import suppress
 import pytest
 from tests.combinations.stateful.search import run
 from tests.combinations.stateful.step import parse
+from tests.kit.kafka_sim.client import GROUP, Failed, SimClient
+from tests.kit.kafka_sim.ledger import Ledger
 from tests.tiers import first_in_ci
 
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
-from woodpecker.testing.internal.kafka_sim.client import GROUP, Failed, SimClient
-from woodpecker.testing.internal.kafka_sim.ledger import Ledger
 
 MEMBERS, APART_S = 200, 0.000_3
 REFUSED = "ConsumerHeartbeatRequest: NOT_COORDINATOR"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.core.scram import StoredKey
+from woodpecker.base.security.scram import StoredKey
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Grant, Password, Quota, Right, Rules, User
 from woodpecker.streaming.core.access.tokens import KeptKeys

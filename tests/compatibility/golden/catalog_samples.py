@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.codec.records import RestoreRecord
+from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState
 from woodpecker.streaming.core.records import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.codec.journal import (
+from woodpecker.log.formats.journal import (
     BLOCK_KINDS,
     RECORD_BYTES,
     UNIT_BYTES,
@@ -24,8 +24,8 @@ from woodpecker.codec.journal import (
     put_record,
     seed_of,
 )
-from woodpecker.codec.journal_walk import Ask, walk
-from woodpecker.core.replica import FenceMark, Replica
+from woodpecker.log.formats.journal_walk import Ask, walk
+from woodpecker.log.rules.replica import FenceMark, Replica
 
 LOG_ID = HOME = "0123456789abcdef" * 2
 CURRENT = "fedcba9876543210" * 2

@@ -42,13 +42,13 @@ from tests.compatibility.golden.catalog_samples import (
     TOPIC_DEFAULTS,
 )
 
-from woodpecker.codec import endmark, records
-from woodpecker.codec.block import PackedBlock, pack
-from woodpecker.codec.sealed import IndexBuilder, encode_tail
-from woodpecker.core.batcher import BatchMark, Draft
-from woodpecker.core.channel_snapshots import Head, Listing, Owner, Place
-from woodpecker.core.ids import ZERO_DIGEST, Kind, State
-from woodpecker.core.manifest import (
+from woodpecker.log.formats import endmark, records
+from woodpecker.log.formats.block import PackedBlock, pack
+from woodpecker.log.formats.sealed import IndexBuilder, encode_tail
+from woodpecker.log.rules.batcher import BatchMark, Draft
+from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, Place
+from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
+from woodpecker.log.rules.manifest import (
     Anchor,
     Claim,
     End,
@@ -61,11 +61,11 @@ from woodpecker.core.manifest import (
     Sealed,
     Segment,
 )
-from woodpecker.core.membership import Load, NodeRecord, NodeState
-from woodpecker.core.node_disk import DiskState
-from woodpecker.core.pairing import Pairing
-from woodpecker.core.proofs import Tokens
-from woodpecker.core.register import (
+from woodpecker.log.rules.membership import Load, NodeRecord, NodeState
+from woodpecker.log.rules.node_disk import DiskState
+from woodpecker.log.rules.pairing import Pairing
+from woodpecker.log.rules.proofs import Tokens
+from woodpecker.log.rules.register import (
     BatchResult,
     DropProducer,
     EndLog,
@@ -73,8 +73,8 @@ from woodpecker.core.register import (
     ProducerState,
     Register,
 )
-from woodpecker.core.snapshots import Snapshot
-from woodpecker.core.standby import Heartbeats
+from woodpecker.log.rules.snapshots import Snapshot
+from woodpecker.log.rules.standby import Heartbeats
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.broadcast_origin import with_origin
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.host.file_names import file_for, mark_case, unmark_case
+from woodpecker.base.host.file_names import file_for, mark_case, unmark_case
 
 
 @pytest.mark.parametrize(

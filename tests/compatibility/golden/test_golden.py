@@ -24,9 +24,9 @@ from tests.compatibility.golden.samples import (
 )
 from tests.compatibility.golden.stream_samples import decode_columns
 
-from woodpecker.codec import endmark, records, sealed
-from woodpecker.codec.block import Block, parse_header
-from woodpecker.codec.records import RestoreRecord
+from woodpecker.log.formats import endmark, records, sealed
+from woodpecker.log.formats.block import Block, parse_header
+from woodpecker.log.formats.records import RestoreRecord
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.broadcast_origin import origin_in
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint

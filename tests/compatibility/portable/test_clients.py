@@ -13,14 +13,14 @@ import pyarrow.parquet
 import pytest
 from tests.compatibility.portable.worker import WORKER
 from tests.docs.pages import blocks
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import running
 
 import woodpecker as wp
+from woodpecker.base.host.memory import available_bytes
+from woodpecker.base.host.pem import CERTIFICATE, openssl_file
 from woodpecker.cli.catalog import LazyCommands
 from woodpecker.cli.common.serving import stop_signals
-from woodpecker.host.memory import available_bytes
-from woodpecker.host.pem import CERTIFICATE, openssl_file
-from woodpecker.testing.servers.certificates import make_certificates
 
 # On Linux, other tests cover all of this. The slow tier runs these under Wine too.
 pytestmark = pytest.mark.slow

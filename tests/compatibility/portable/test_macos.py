@@ -9,7 +9,7 @@ import os
 import pytest
 
 import woodpecker as wp
-from woodpecker.host.direct_file import DataFile
+from woodpecker.log.disk.direct_file import DataFile
 
 
 @pytest.fixture

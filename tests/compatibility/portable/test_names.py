@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import woodpecker as wp
-from woodpecker.app.backup import back_up, restore
+from woodpecker.tools.backup import back_up, restore
 
 NAMES = ["Orders", "orders", "ORDERS", "db:5432", "nul"]
 

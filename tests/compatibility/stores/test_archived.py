@@ -14,12 +14,12 @@ import msgspec
 import pytest
 from tests.compatibility.stores.offsets.contents import ports_of
 
-from woodpecker.codec.kafka_records import unpack
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.server.console import search as console
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming import standalone
+from woodpecker.streaming.codec.kafka_records import unpack
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.extracting import active_channels
-from woodpecker.app.backup.parts import Parts, restore_parts
-from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.core.channels.topic_attributes import INHERITED
+from woodpecker.tools import backup
+from woodpecker.tools.backup.extracting import active_channels
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.sources import DirectorySource
 
 HERE = Path(__file__).parent
 ARCHIVES = [

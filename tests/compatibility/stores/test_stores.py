@@ -11,10 +11,10 @@ from tests.compatibility.stores.contents import contents_of
 from tests.integration.cluster_kit import dev_cluster
 
 import woodpecker as wp
-from woodpecker.app.repair.report import Findings
-from woodpecker.app.repair.store import plan_repair
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 from woodpecker.streaming import Standalone
+from woodpecker.tools.repair.report import Findings
+from woodpecker.tools.repair.store import plan_repair
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))

@@ -7,8 +7,7 @@ import asyncio
 import pytest
 import uvloop
 from tests.conformance.test_transports import TcpPlace, files, tls_place  # noqa: F401  a fixture
-
-from woodpecker.testing.conformance.transport import TransportSuite
+from tests.kit.conformance.transport import TransportSuite
 
 
 class TestTcpOnUvloop(TransportSuite):

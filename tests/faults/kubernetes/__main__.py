@@ -9,8 +9,7 @@ import sys
 from contextlib import suppress
 
 from tests.faults.kubernetes.own import cluster
-
-from woodpecker.testing.internal.rig.report import say
+from tests.kit.rig.report import say
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser("python -m tests.faults.kubernetes", description=__doc__)

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import aiohttp
+from tests.kit.rig.run import POLL_S, TIED
 
-from woodpecker.testing.internal.rig.run import POLL_S, TIED
 from woodpecker.testing.servers.process import ServerProcess
 
 

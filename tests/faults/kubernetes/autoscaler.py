@@ -12,11 +12,11 @@ from confluent_kafka.admin import AdminClient
 from tests.faults.kubernetes.launch import on_kubernetes, steps_flag
 from tests.faults.kubernetes.namespace import open_namespace
 from tests.faults.kubernetes.release import HURRIED, Release
+from tests.kit.rig.plan import ORDERS
+from tests.kit.rig.run import TIED
+from tests.kit.servers.fault_proxy import FaultProxy
 
 from woodpecker.bench.distant.server import PUT_MS
-from woodpecker.testing.internal.rig.plan import ORDERS
-from woodpecker.testing.internal.rig.run import TIED
-from woodpecker.testing.servers.fault_proxy import FaultProxy
 from woodpecker.testing.servers.minio import MinioServer
 
 MINIMUM, POLL_S = 2, 10

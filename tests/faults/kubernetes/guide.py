@@ -12,10 +12,10 @@ from tests.faults.kubernetes.namespace import open_namespace
 from tests.faults.kubernetes.release import CHART, HURRIED, Release
 from tests.faults.surroundings import NEWEST
 from tests.integration.released_kit import unpack
+from tests.kit.rig.plan import ALL
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import InvalidRequest
-from woodpecker.testing.internal.rig.plan import ALL
 
 
 @asynccontextmanager

@@ -11,10 +11,9 @@ from functools import partial, wraps
 
 from tests.faults.kubernetes import description
 from tests.faults.kubernetes.own import cluster
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.run import TIED, Failed
 from tests.processes import running
-
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.run import TIED, Failed
 
 CLUSTER = flag(
     "--cluster",

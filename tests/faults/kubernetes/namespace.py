@@ -16,9 +16,8 @@ from typing import NamedTuple
 from aiohttp import ClientError
 from tests.faults.kubernetes import description
 from tests.faults.kubernetes.api import open_api
+from tests.kit.rig.run import TIED, Failed
 from tests.processes import clean_env, output_of, running_async
-
-from woodpecker.testing.internal.rig.run import TIED, Failed
 
 COMMAND_S, WATCH_S = 600, 0.5
 EMPTY_STORE = """

@@ -8,9 +8,8 @@ import shlex
 import shutil
 
 from tests.docs.pages import ROOT, blocks
-
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.plan import QUICK_KAFKA
+from tests.kit.rig.load import Load
+from tests.kit.rig.plan import QUICK_KAFKA
 
 GUIDE, CHART = "docs/guides/kubernetes.md", "deploy/helm/woodpecker"
 # By default, each pod of a rollout waits until clients have forgotten its old address.

@@ -10,11 +10,11 @@ from tests.faults.kubernetes.guide import change
 from tests.faults.kubernetes.launch import on_kubernetes
 from tests.faults.kubernetes.namespace import open_namespace
 from tests.faults.kubernetes.release import Release
+from tests.kit.rig.command import flag
+from tests.kit.rig.run import TIED
 
 from woodpecker.bench.peers.kafka_server import VERSION, maven_jars
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.testing.internal.rig.command import flag
-from woodpecker.testing.internal.rig.run import TIED
 from woodpecker.testing.servers.process import ServerProcess
 
 LONGEST_PAUSE_S = 5

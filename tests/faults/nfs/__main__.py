@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.faults.nfs.guest import GuestFailed, run_in_guest
 
-from woodpecker.host.programs import ProgramMissing
+from woodpecker.base.host.programs import ProgramMissing
 
 parser = argparse.ArgumentParser(
     "python -m tests.faults.nfs", description=__doc__, formatter_class=argparse.RawTextHelpFormatter

@@ -23,7 +23,7 @@ from pathlib import Path
 from tests.integration.released_kit import ROOT, released_env
 from tests.processes import SRC, running
 
-from woodpecker.host.programs import ProgramMissing
+from woodpecker.base.host.programs import ProgramMissing
 
 TOOLS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker/nfs-guest"
 MEMORY_BYTES = 2 << 30

@@ -6,9 +6,10 @@ import asyncio
 import ctypes
 from concurrent.futures import ThreadPoolExecutor
 
-from woodpecker.host.children import WOODPECKER
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.command import scenario
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.command import scenario
+
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.testing.servers.process import Host
 
 LIMIT_S, PATIENCE_S = 1800, 400

@@ -5,7 +5,7 @@ import os
 import pytest
 from tests.faults.nfs.network import LONG_CACHES, Share, shell
 
-from woodpecker.storage.local_mount import Mount
+from woodpecker.log.storage.local_mount import Mount
 
 pytestmark = pytest.mark.slow
 

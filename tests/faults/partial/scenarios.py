@@ -21,13 +21,13 @@ from tests.faults.partial.trial import PATIENCE_S, SCRATCH, on_hosts
 from tests.faults.power.disk import Disk
 from tests.faults.power.drive import LOSSES
 from tests.faults.surroundings import NEWEST, begin_with, upgrade
+from tests.kit.rig.command import flag, scenario
+from tests.kit.rig.run import TIED
+from tests.kit.servers.fault_proxy import Fault, FaultRule
+from tests.kit.servers.network import why_not
 from tests.processes import running
 
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.testing.internal.rig.command import flag, scenario
-from woodpecker.testing.internal.rig.run import TIED
-from woodpecker.testing.servers.fault_proxy import Fault, FaultRule
-from woodpecker.testing.servers.network import why_not
 
 # A member that is going to be blamed has been by then.
 LONG_ENOUGH_S = 45

@@ -12,13 +12,13 @@ from urllib.parse import parse_qs
 from confluent_kafka import Producer
 from tests.faults.partial import shifted
 from tests.faults.surroundings import UNHURRIED, leaders, start_bucket
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.run import Failed
+from tests.kit.servers.fault_proxy import FaultProxy
+from tests.kit.servers.network import Network
 
 from woodpecker.bench.distant.proxy import delayed
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.run import Failed
-from woodpecker.testing.servers.fault_proxy import FaultProxy
 from woodpecker.testing.servers.minio import MinioServer
-from woodpecker.testing.servers.network import Network
 
 NAMES, BUCKET, CLIENTS = ("pod-1", "pod-2", "pod-3"), "bucket", "clients"
 SCRATCH = "scratch"

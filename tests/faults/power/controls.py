@@ -11,9 +11,9 @@ from tests.faults.power.disk import ForeignMount
 from tests.faults.power.log_load import Logs
 from tests.faults.power.machine import on_a_machine
 from tests.faults.power.scenarios import load_on
+from tests.kit.rig.run import Failed
 
 import woodpecker as wp
-from woodpecker.testing.internal.rig.run import Failed
 
 OLD, NEW = b"o" * (1 << 20), b"n" * (1 << 20)
 # Other files stay synced, or the server would find them damaged before any message is missed.

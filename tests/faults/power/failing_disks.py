@@ -7,14 +7,14 @@ from urllib.error import HTTPError
 
 from tests.faults.power.machine import SETTINGS, on_a_machine
 from tests.faults.power.scenarios import host
+from tests.kit.rig.cluster import Cluster
 from tests.processes import COMMAND, running
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect
-from woodpecker.host.direct_http import open_directly
-from woodpecker.metadata.sqlite import SqliteMetadata
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.testing.internal.rig.cluster import Cluster
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.sqlite import SqliteMetadata
 
 
 @on_a_machine(has_cluster=False)

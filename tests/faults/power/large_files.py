@@ -9,13 +9,13 @@ from itertools import count
 from tests import large_objects
 from tests.faults.power.machine import SETTINGS, on_a_machine
 from tests.faults.power.scenarios import CUTS
+from tests.kit.rig.history import label_of
+from tests.kit.rig.load import Load
+from tests.kit.rig.plan import ORDERS
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.storage.local import LARGE_BYTES
-from woodpecker.storage.local_files import TEMP_PREFIX
-from woodpecker.testing.internal.rig.history import label_of
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.plan import ORDERS
+from woodpecker.log.storage.local import LARGE_BYTES
+from woodpecker.log.storage.local_files import TEMP_PREFIX
 
 # An object takes about this many flushes, so cuts meet each of its steps.
 OBJECT_FLUSHES = 30

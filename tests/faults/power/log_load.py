@@ -12,9 +12,10 @@ import random
 import sys
 import zlib
 
+from tests.kit.rig.history import History
+from tests.kit.rig.run import Failed
+
 import woodpecker as wp
-from woodpecker.testing.internal.rig.history import History
-from woodpecker.testing.internal.rig.run import Failed
 from woodpecker.testing.servers.process import ServerProcess
 
 PROGRESS = ("entry", "cursor", "trim", "deleted log")

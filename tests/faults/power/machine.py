@@ -21,9 +21,9 @@ from functools import wraps
 from tests.faults import namespaces
 from tests.faults.power.disk import Disk, switch_off
 from tests.faults.power.drive import LOSSES
+from tests.kit.rig.cluster import BUSY, Cluster
+from tests.kit.rig.command import flag, scenario
 
-from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
-from woodpecker.testing.internal.rig.command import flag, scenario
 from woodpecker.testing.servers.process import Host
 
 PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs", "btrfs": "btrfs-progs"}

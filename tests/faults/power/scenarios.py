@@ -7,11 +7,11 @@ from functools import partial
 
 from tests.faults.power.log_load import Logs
 from tests.faults.power.machine import on_a_machine
+from tests.kit.rig.cluster import BUSY, QUICK, Cluster
+from tests.kit.rig.command import flag
+from tests.kit.rig.load import Load
+from tests.kit.rig.plan import ALL
 
-from woodpecker.testing.internal.rig.cluster import BUSY, QUICK, Cluster
-from woodpecker.testing.internal.rig.command import flag
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.plan import ALL
 from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.process import Host
 

@@ -8,7 +8,7 @@ from tests.faults.power.machine import PACKAGES, why_not
 from tests.seeds import first_seed
 from tests.tiers import in_ci, size
 
-from woodpecker.host.programs import require_program
+from woodpecker.base.host.programs import require_program
 
 pytestmark = pytest.mark.timeout(1800)
 

@@ -6,14 +6,15 @@ from collections import defaultdict
 from dataclasses import replace
 from unittest.mock import patch
 
+from tests.kit.rig import checker
+from tests.kit.rig.history import Rows
+from tests.kit.rig.native_clients import record_of
+from tests.kit.rig.plan import EXPIRING, STATE
+
 import woodpecker as wp
-from woodpecker.app.backup import back_up, cutting
-from woodpecker.app.backup.index import INDEX, read_index
 from woodpecker.streaming import Standalone
-from woodpecker.testing.internal.rig import checker
-from woodpecker.testing.internal.rig.history import Rows
-from woodpecker.testing.internal.rig.native_clients import record_of
-from woodpecker.testing.internal.rig.plan import EXPIRING, STATE
+from woodpecker.tools.backup import back_up, cutting
+from woodpecker.tools.backup.index import INDEX, read_index
 
 
 class Backup:

@@ -9,15 +9,15 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.faults.surroundings import begin_with
 from tests.faults.upgrades.members import ask, roll
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.command import scenario
+from tests.kit.rig.plan import PATIENCE_S
 
 from woodpecker.bench.distant.catch_up import until_quiet
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.goals.distant import NO_DISTANCE
 from woodpecker.bench.servers import started
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.command import scenario
-from woodpecker.testing.internal.rig.plan import PATIENCE_S
 
 PARTITIONS, COUNT, VALUE_BYTES = 32, 256, 4096
 KEYS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}

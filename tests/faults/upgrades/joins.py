@@ -8,13 +8,13 @@ from contextlib import suppress
 
 from tests.faults.splits import ONE_LOG
 from tests.faults.surroundings import begin_with, upgrade
+from tests.kit.faults.archive_kills import fold_of
+from tests.kit.rig.cluster import BUSY, Cluster
+from tests.kit.rig.command import scenario
 from tests.processes import COMMAND, clean_env
 
 import woodpecker as wp
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.testing.internal.faults.archive_kills import fold_of
-from woodpecker.testing.internal.rig.cluster import BUSY, Cluster
-from woodpecker.testing.internal.rig.command import scenario
 
 # The release's limit is a sixteenth of its default, and the history fills several joined slices.
 OLD_BYTES, JOINED_BYTES, MESSAGE_BYTES, COUNT = 1 << 20, 24 << 20, 128 << 10, 400

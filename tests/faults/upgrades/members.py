@@ -8,16 +8,16 @@ from collections import Counter
 from dataclasses import replace
 
 from tests.faults.surroundings import NEWEST, RELEASES, UNHURRIED, begin_with, unnamed, upgrade
+from tests.kit.rig.cluster import QUICK, Cluster
+from tests.kit.rig.command import scenario
+from tests.kit.rig.plan import HEAVY
+from tests.kit.rig.run import TIED
 from tests.processes import COMMAND
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.servers import started
 from woodpecker.streaming.core.features import CUTS, LEVEL
-from woodpecker.testing.internal.rig.cluster import QUICK, Cluster
-from woodpecker.testing.internal.rig.command import scenario
-from woodpecker.testing.internal.rig.plan import HEAVY
-from woodpecker.testing.internal.rig.run import TIED
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 # Each client keeps one handle, which must survive all the restarts.

@@ -18,16 +18,16 @@ from tests.faults.surroundings import source_of
 from tests.faults.upgrades import rows_program
 from tests.faults.upgrades.members import PLAN, released_cluster, roll
 from tests.faults.upgrades.rows_program import BURST, ROWS, payload_of
+from tests.kit.rig import kafka_clients
+from tests.kit.rig.command import scenario
+from tests.kit.rig.history import History, label_of
+from tests.kit.rig.load import Load
+from tests.kit.rig.plan import QUICK_KAFKA
+from tests.kit.rig.run import TIED
 from tests.processes import COMMAND, clean_env, output_of
 
 import woodpecker as wp
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.testing.internal.rig import kafka_clients
-from woodpecker.testing.internal.rig.command import scenario
-from woodpecker.testing.internal.rig.history import History, label_of
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.plan import QUICK_KAFKA
-from woodpecker.testing.internal.rig.run import TIED
 from woodpecker.testing.servers.process import ServerProcess
 
 RELEASE = "b1a14c03"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 
 from tests.faults.surroundings import source_of, unnamed
+from tests.kit.rig.cluster import Cluster
+from tests.kit.rig.command import scenario
+from tests.kit.rig.load import Load
 from tests.processes import clean_env
 
 import woodpecker as wp
-from woodpecker.testing.internal.rig.cluster import Cluster
-from woodpecker.testing.internal.rig.command import scenario
-from woodpecker.testing.internal.rig.load import Load
 
 FIRST = "73890b9"
 # That release has no partitions, queues, compaction or Kafka.

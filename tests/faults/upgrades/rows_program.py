@@ -11,11 +11,11 @@ import sys
 from contextlib import AsyncExitStack
 
 import msgspec
+from tests.kit.rig.history import GOOD, History, Label, label_of
+from tests.kit.rig.plan import Plan
 
 import woodpecker as wp
 from woodpecker.streaming import connect
-from woodpecker.testing.internal.rig.history import GOOD, History, Label, label_of
-from woodpecker.testing.internal.rig.plan import Plan
 
 ROWS, BURST = "rows", 5
 

@@ -6,12 +6,12 @@ import asyncio
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.faults.upgrades.members import PLAN, ask, released_cluster, roll
+from tests.kit.rig import kafka_clients
+from tests.kit.rig.command import scenario
+from tests.kit.rig.history import GOOD, Label
+from tests.kit.rig.plan import PATIENCE_S
 
 from woodpecker.streaming.core.groups.records import home_of
-from woodpecker.testing.internal.rig import kafka_clients
-from woodpecker.testing.internal.rig.command import scenario
-from woodpecker.testing.internal.rig.history import GOOD, Label
-from woodpecker.testing.internal.rig.plan import PATIENCE_S
 
 RELEASE = "e1953cc0"  # the last one that knows nothing of spares
 NAME = "stepwise"  # of the transactional id, its topic and its group
@@ -49,7 +49,7 @@ class Stepwise:
 
 async def listed(member):
     """Return the partitions of the open transaction, according to its coordinator."""
-    from woodpecker.kafka.transaction_admin import TransactionAdmin
+    from woodpecker.kafka.admin.transaction_admin import TransactionAdmin
 
     async with TransactionAdmin([(member.host.address, member.kafka_port)]) as admin:
         return [int(one.split(":")[1]) for one in (await admin.describe(NAME)).partitions]

@@ -13,8 +13,8 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of, connect
-from woodpecker.core.scram import ClientStart
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.base.security.scram import ClientStart
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslHandshakeRequest
 from woodpecker.streaming.core.access.users import make_grant

@@ -10,8 +10,8 @@ import sys
 from joserfc import jwk, jws
 
 from woodpecker import config
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.cli.cluster.stream_serve import settings_of
-from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource

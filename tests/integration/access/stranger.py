@@ -19,12 +19,12 @@ import grpc
 import msgspec
 from msgspec import inspect
 
-from woodpecker.codec import frames, messages
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import Unavailable
-from woodpecker.host.direct_http import open_directly
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.apis import APIS
-from woodpecker.rpc.credentials import Access
+from woodpecker.log.formats import frames, messages
 from woodpecker.server.console.routes import BODY, ROOT, ROUTES
 from woodpecker.server.process import Process, ProcessBase
 from woodpecker.streaming.transport.direct_port import TICKET_BYTES

@@ -8,14 +8,14 @@ from dataclasses import replace
 
 import pytest
 from tests.integration.streaming_kit import up
+from tests.kit.servers.certificates import make_certificates
 from tests.unit.cli.kit import Cli
 
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context, why_refused
 from woodpecker.errors import Unavailable
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.topics_api import MetadataRequest
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context, why_refused
-from woodpecker.testing.servers.certificates import make_certificates
 
 SETTING = "--kafka-client-certificates"
 

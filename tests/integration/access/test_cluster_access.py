@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 from tests.integration.cluster_kit import Process, command, dev_cluster, read_all
+from tests.kit.servers.certificates import Certificates, make_certificates
+from tests.kit.servers.etcd import EtcdCluster
 from tests.processes import COMMAND, clean_env
 
 import woodpecker as wp
-from woodpecker.core.ids import Kind
-from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
-from woodpecker.testing.servers.certificates import Certificates, make_certificates
-from woodpecker.testing.servers.etcd import EtcdCluster
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
+from woodpecker.log.rules.ids import Kind
 from woodpecker.testing.servers.process import free_port
 from woodpecker.testing.servers.seaweed import SeaweedServer
 

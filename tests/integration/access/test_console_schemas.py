@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 from tests.integration.access.access_kit import GRANTS, Secured
-from tests.unit.schemas.kit import record, serving
+from tests.unit.tables.schemas.kit import record, serving
 
 import woodpecker as wp
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from tests.integration.access.test_users import add, is_refused, until
 from tests.integration.streaming_kit import run, up
+from tests.kit.servers.certificates import make_certificates
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect
-from woodpecker.testing.servers.certificates import make_certificates
 
 
 @pytest.mark.slow

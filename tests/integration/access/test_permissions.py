@@ -22,7 +22,8 @@ from tests.unit.kafka.txn_kit import txn_batch
 from tests.unit.kafka.versions_kit import in_any_version, topic_ids
 
 from woodpecker.app.streaming import make_dialer
-from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.wire import acls_api, cluster_api, passwords_api, replicas_api, session_api
 from woodpecker.kafka.wire import consumer_groups_api as consumers
@@ -35,10 +36,9 @@ from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txns
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import frames, requests, work_frames
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm

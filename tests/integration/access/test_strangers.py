@@ -19,11 +19,11 @@ from pathlib import Path
 import pytest
 from tests.docs.pages import ROOT
 from tests.integration.access import test_permissions
+from tests.kit.servers.network import Network, why_not
 from tests.processes import COMMAND, clean_env, running
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.testing.servers.network import Network, why_not
 
 PATIENCE_S = 180
 STRANGER, OPEN = "stranger", "open member"
@@ -71,9 +71,9 @@ REQUESTS = {
 }  # fmt: skip
 # Nothing else in the product can listen. In particular, mirrors and Iceberg sinks have no port.
 LISTENERS = {
-    "host/ports.py",  # It reserves ports on loopback.
-    "kafka/acceptor.py",
-    "rpc/tcp_server.py",
+    "base/host/ports.py",  # It reserves ports on loopback.
+    "kafka/connection/acceptor.py",
+    "log/rpc/tcp_server.py",
     "server/http.py",
     "server/roles/member.py",  # It tries whether an address is the machine's own.
     "streaming/transport/direct_port.py",

@@ -9,8 +9,8 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.servers import started
 from woodpecker.errors import AlreadyExists, InvalidRequest
-from woodpecker.storage.base import WideStream
-from woodpecker.storage.cloud_stream import PART_BYTES
+from woodpecker.log.storage.base import WideStream
+from woodpecker.log.storage.cloud_stream import PART_BYTES
 
 
 async def test_requests_pass_the_delay_unchanged_and_are_counted(monkeypatch):

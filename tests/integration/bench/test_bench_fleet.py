@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.costs.lasting.bucket import GO, NEEDS_GO
+from benchmarks.lasting.bucket import GO, NEEDS_GO
 from tests.faults.surroundings import NEWEST
 from tests.processes import COMMAND, SRC, clean_env
 
@@ -31,7 +31,7 @@ def run(argv, results):
 
 
 def run_with_real_clients(flags, tmp_path):
-    argv = [sys.executable, "-m", "tests.costs.fleet", *flags.split(), "--memory-mb", "100"]
+    argv = [sys.executable, "-m", "benchmarks.fleet", *flags.split(), "--memory-mb", "100"]
     return run(argv, tmp_path / "run.json")
 
 

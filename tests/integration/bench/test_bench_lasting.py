@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.costs.lasting.bucket import GO, NEEDS_GO
+from benchmarks.lasting.bucket import GO, NEEDS_GO
 from tests.processes import SRC, clean_env
 from typer.testing import CliRunner
 
@@ -20,7 +20,7 @@ from woodpecker.cli.main import app
 )
 def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
     flags = "--rate 1000000 --partitions 2 --seconds 1 --memory-mb 1 --json -"
-    argv = [sys.executable, "-m", "tests.costs.lasting", *case.split(), *flags.split()]
+    argv = [sys.executable, "-m", "benchmarks.lasting", *case.split(), *flags.split()]
     done = subprocess.run(
         argv, cwd=SRC.parent, env=clean_env(), stdout=subprocess.PIPE, timeout=240, check=False
     )
@@ -41,7 +41,7 @@ def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
 def test_commits_and_transactions_are_counted_and_drawn(load, tmp_path):
     results, image, again = (tmp_path / name for name in ("run.json", "run.svg", "again.svg"))
     flags = ["--connections", "4", "--seconds", "3", "--memory-mb", "1", "--json", results]
-    argv = [sys.executable, "-m", "tests.costs.lasting", load, *flags, "--plot", image]
+    argv = [sys.executable, "-m", "benchmarks.lasting", load, *flags, "--plot", image]
     # So short a run may or may not settle.
     done = subprocess.run(
         argv, cwd=SRC.parent, env=clean_env(), capture_output=True, timeout=240, check=False

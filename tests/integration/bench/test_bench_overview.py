@@ -13,11 +13,11 @@ from tests.kafka.conftest import pip_installed
 from tests.processes import COMMAND, clean_env, output_of
 from typer.testing import CliRunner
 
+from woodpecker.base.host.programs import require_program
 from woodpecker.bench import overview
 from woodpecker.bench.peers import sqlite
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.cli.main import app
-from woodpecker.host.programs import require_program
 
 ROW = re.compile(r"^\| (.*) \| (.*) \| [\d,]+ MB/s \| [\d.]+ / [\d.]+ ms \|$", re.MULTILINE)
 TINY = ("--quick", "--seconds", "0.05")

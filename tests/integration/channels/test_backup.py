@@ -8,7 +8,7 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.client import retention
+from woodpecker.log.upkeep import retention
 from woodpecker.streaming.standalone import PCHANNELS, Standalone
 
 COUNT = 50

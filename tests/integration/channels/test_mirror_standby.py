@@ -9,8 +9,7 @@ from tests.combinations.day.clients.base import Login, Refused
 from tests.combinations.day.clients.cli import CliClient
 from tests.combinations.day.services import Standalone
 from tests.combinations.day.stores import Location
-
-from woodpecker.testing.servers.certificates import make_certificates
+from tests.kit.servers.certificates import make_certificates
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from tests.unit.streaming.mirror_kit import SOURCE, Copier, batch
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.codec.kafka_records import TRANSACTIONAL
 from woodpecker.kafka.wire import groups_api
+from woodpecker.streaming.codec.kafka_records import TRANSACTIONAL
 from woodpecker.streaming.core.access import users
 
 NAME, FAR = "pay.mirror", 5_000_000_000

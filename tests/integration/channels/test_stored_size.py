@@ -9,7 +9,7 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.common.output import bytes_text
-from woodpecker.client.sealing import seal_log
+from woodpecker.log.upkeep.sealing import seal_log
 
 
 async def test_small_entries_are_counted_with_their_padding(tmp_path) -> None:

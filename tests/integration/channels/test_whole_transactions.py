@@ -13,7 +13,7 @@ from tests.processes import output_of
 from tests.unit.streaming.test_whole_batches import ROWS, lists_of, strictly, write
 
 import woodpecker as wp
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings

@@ -18,7 +18,7 @@ import xxhash
 from tests.processes import spawn
 from tests.tiers import first_in_ci
 
-from woodpecker.codec import keys
+from woodpecker.log.formats import keys
 
 SRC = Path(__file__).resolve().parents[3] / "src"
 MAIN = [sys.executable, "-c", "from woodpecker.cli.main import main; main()"]

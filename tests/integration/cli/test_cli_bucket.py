@@ -7,9 +7,9 @@ import json
 from pathlib import Path
 
 import pytest
+from tests.kit.servers.rclone import RcloneServer
 from tests.unit.cli.kit import Cli
 
-from woodpecker.testing.servers.rclone import RcloneServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 DATA = b"".join(b"%d\n" % number for number in range(10_000)) + b"last"

@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from tests.kit.servers.member import WOODPECKER
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.testing.servers.member import WOODPECKER
 from woodpecker.testing.servers.process import ServerProcess, free_port
 
 

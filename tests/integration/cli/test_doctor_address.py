@@ -6,7 +6,7 @@ import json
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 
 async def test_doctor_tests_the_address(tmp_path, monkeypatch):

@@ -6,8 +6,8 @@ import asyncio
 import os
 import signal
 
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.config import SETTINGS
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.roles import journal_child
 from woodpecker.server.roles.journal_child import JournalChild
 

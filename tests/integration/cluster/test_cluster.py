@@ -13,7 +13,7 @@ from tests.integration.cluster_kit import Load, command, dev_cluster, quick_comm
 from tests.processes import clean_env
 
 import woodpecker as wp
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules.ids import Kind
 
 APPEND_TIMEOUT_MS = 60_000
 

@@ -6,17 +6,17 @@ import asyncio
 import subprocess
 
 import pytest
+from tests.kit.servers.logstore import LogStoreNode
+from tests.kit.servers.member import MemberNode
 from tests.processes import clean_env
 
 import woodpecker as wp
-from woodpecker.codec.journal import Kind
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.settings import MIN_FILE_BYTES, NodeSettings
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.journal import Kind
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.settings import MIN_FILE_BYTES, NodeSettings
 from woodpecker.server.roles.journal_owner import check_owner
-from woodpecker.testing.servers.logstore import LogStoreNode
-from woodpecker.testing.servers.member import MemberNode
 
 
 async def run_journal(directory, *kinds):

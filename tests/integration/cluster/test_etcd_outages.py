@@ -11,9 +11,9 @@ from confluent_kafka import TopicPartition
 from tests.integration.etcd_kit import PATIENCE_S, a_site, receive
 
 import woodpecker as wp
-from woodpecker.host.direct_http import open_directly
-from woodpecker.metadata.etcd_url import open_etcd
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.etcd_url import open_etcd
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS
 from woodpecker.testing.servers.relay import Relay
 

@@ -4,7 +4,7 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from woodpecker.testing.servers.fault_proxy import FaultProxy
+from tests.kit.servers.fault_proxy import FaultProxy
 
 SIZE = 30_000_000
 

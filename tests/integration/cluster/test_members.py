@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 from tests.integration.cluster_kit import command, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
+from tests.kit.servers.member import ClusterMember
 from tests.processes import clean_env
 from tests.tiers import first_in_ci
 from tests.unit.cli.kit import Cli
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.process import Host, free_port
 
 

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.kit.servers.network import Network, why_not
 from tests.processes import running
 
-from woodpecker.testing.servers.network import Network, why_not
 from woodpecker.testing.servers.process import Host
 
 SHORT_S = 0.3
@@ -87,7 +87,7 @@ def test_a_process_of_a_host_is_there_and_dies_with_its_parent() -> None:
     """The whole run is killed: the process in the namespace ends, and with it the namespace."""
     script = """
 import subprocess, sys, time
-from woodpecker.testing.servers.network import Network
+from tests.kit.servers.network import Network
 with Network(["a"]) as network:
     host = network.host("a")
     argv = [sys.executable, "-c", "import os, time; print(os.getpid(), flush=True); time.sleep(600)"]

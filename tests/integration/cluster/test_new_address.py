@@ -9,8 +9,8 @@ from contextlib import AsyncExitStack
 
 from grpc import ChannelConnectivity
 
-from woodpecker.host.ports import free_port
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.streaming.requests import Prove, Proven
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_server import GrpcServer

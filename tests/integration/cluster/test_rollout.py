@@ -7,13 +7,14 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from tests.kit.servers.certificates import make_certificates
 from tests.tiers import first_in_ci
 
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import own_certificate_problem
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.ports import free_port
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import own_certificate_problem
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles import rollout
 from woodpecker.server.roles.member import MemberProcess, MemberSettings
 from woodpecker.server.roles.streaming_settings import ProcessSettings
@@ -22,7 +23,6 @@ from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.servers.certificates import make_certificates
 
 HOST = "127.0.0.1"
 PLAIN = Access(secret=b"right")

@@ -12,12 +12,12 @@ from contextlib import ExitStack
 
 import pytest
 from tests.integration.streaming_kit import payloads
+from tests.kit.servers.etcd import EtcdCluster
 from tests.processes import running
 
 import woodpecker as wp
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.streaming import Standalone
-from woodpecker.testing.servers.etcd import EtcdCluster
 
 # It sends each line of its input. Its forked child lives until that input is closed.
 PROGRAM = """

@@ -10,10 +10,10 @@ import socket
 import pytest
 from tests.integration.cluster_kit import command
 from tests.integration.streaming_kit import Sender, Serving, judge, payloads, run, up
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env
 
 from woodpecker.app.streaming import connect
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.relay import Relay
 
 

@@ -8,10 +8,9 @@ import shutil
 
 import pytest
 from tests.integration.cluster_kit import command
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.member import ClusterMember
 from tests.processes import clean_env
-
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.member import ClusterMember
 
 pytestmark = pytest.mark.timeout(300)
 

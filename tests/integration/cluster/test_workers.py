@@ -14,10 +14,10 @@ import pytest
 from aiokafka import AIOKafkaProducer
 from prometheus_client.parser import text_string_to_metric_families
 from tests.integration.streaming_kit import Sender, Serving, judge, payloads, run
+from tests.kit.servers.certificates import make_certificates
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone, connect
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
 SECOND = "standalone.worker-2"

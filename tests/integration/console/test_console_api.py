@@ -22,7 +22,7 @@ from tests.unit.cli.kit import Cli
 from tests.unit.streaming.mirror_kit import Copier
 
 from woodpecker.app.streaming import connect
-from woodpecker.rpc.credentials import Access
+from woodpecker.base.security.credentials import Access
 from woodpecker.server.console import open_ports
 from woodpecker.server.console.routes import ROOT, ROUTES, document
 from woodpecker.streaming.client.messages import Message

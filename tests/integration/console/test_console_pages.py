@@ -19,8 +19,8 @@ from tests.integration.cluster_kit import command
 from tests.integration.console.browser_kit import chromium, done, running, watched
 from tests.integration.console.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import Serving, up
-from tests.unit.client.test_replica import with_snapshots
-from tests.unit.schemas.kit import ORDER, Registry, serving
+from tests.unit.log.test_replica import with_snapshots
+from tests.unit.tables.schemas.kit import ORDER, Registry, serving
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect

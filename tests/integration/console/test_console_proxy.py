@@ -17,9 +17,9 @@ from tests.docs import pages
 from tests.integration.access.access_kit import TOPIC, Secured
 from tests.integration.console.browser_kit import chromium, done, watched
 from tests.integration.console.console_kit import ask
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import clean_env, spawn
 
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
 PAGE = "docs/reference/console.md"

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from tests.costs.memory.loads import connect
-from tests.costs.odd_batches.batches import dense
+from benchmarks.memory.loads import connect
+from benchmarks.odd_batches.batches import dense
 from tests.integration.console.console_kit import api
 from tests.integration.streaming_kit import up
 from tests.unit.kafka.service_kit import produce_request
 
 import woodpecker as wp
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 COUNT = 1_000_000
 

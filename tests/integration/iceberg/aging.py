@@ -20,10 +20,10 @@ from tests.integration.iceberg.sink_kit import TABLE, catalog_in
 from tests.processes import output_of
 
 import woodpecker as wp
+from woodpecker.base.host.machine import peak_rss_mb
 from woodpecker.bench import kafka
 from woodpecker.bench.processes import HOST, free_port
-from woodpecker.host.machine import peak_rss_mb
-from woodpecker.iceberg.core import upkeep
+from woodpecker.tables.iceberg.core import upkeep
 
 COMMIT_MS = 300_000
 COMMITS = 4

@@ -5,7 +5,7 @@ from tests.integration.iceberg.sink_kit import a_shop
 @pytest.fixture(autouse=True)
 def little_patience(monkeypatch):
     """Many tests send a schema that no registry will ever have."""
-    monkeypatch.setattr("woodpecker.iceberg.late_schemas.PATIENCE_MS", 0.0)
+    monkeypatch.setattr("woodpecker.tables.iceberg.late_schemas.PATIENCE_MS", 0.0)
 
 
 @pytest.fixture

@@ -12,9 +12,8 @@ import signal
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
+from tests.kit.servers.fault_proxy import FaultProxy
 from tests.processes import COMMAND, clean_env, spawn
-
-from woodpecker.testing.servers.fault_proxy import FaultProxy
 
 PATIENCE_S = 200
 # These match the request that completes each step of a commit.

@@ -13,12 +13,12 @@ from tests.tiers import size
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
+from woodpecker.base.host.machine import peak_rss_mb
 from woodpecker.bench import kafka
 from woodpecker.bench.processes import HOST, free_port
 from woodpecker.cli.channel import iceberg_many
-from woodpecker.host.machine import peak_rss_mb
-from woodpecker.iceberg import room
-from woodpecker.mirror.core.rules import Selection
+from woodpecker.tables.iceberg import room
+from woodpecker.tools.mirror.core.rules import Selection
 
 RUN = "iceberg", "run", "--catalog=lake", "--payload=json"
 TABLES = "--table=shop.{channel}"

@@ -16,10 +16,6 @@ from tests.unit.cli.kit import Cli
 from tests.unit.kafka.acl_kit import acls
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.parts import Parts, restore_parts
-from woodpecker.app.backup.restoring import Choices
-from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.app.streaming import access_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.client import StreamingClient
@@ -29,7 +25,11 @@ from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
+from woodpecker.tools import backup
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.restoring import Choices
+from woodpecker.tools.backup.sources import DirectorySource
 
 PAGE = "docs/guides/iceberg.md"
 NODE = "n"
@@ -194,7 +194,7 @@ async def test_a_restore_that_loses_only_messages_of_another_channel_is_no_gap(s
     await shop.service.back_up()
     async with other.producer() as producer:
         await producer.send(b"lost")
-    with patch("woodpecker.iceberg.sink.IDLE_COMMIT_US", 0):
+    with patch("woodpecker.tables.iceberg.sink.IDLE_COMMIT_US", 0):
         await shop.copy()
     await restore(shop)
     for partition in (0, 1):

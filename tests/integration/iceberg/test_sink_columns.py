@@ -8,10 +8,10 @@ import msgspec
 import pytest
 from pyiceberg import types
 from tests.unit.kafka.service_kit import batch
-from tests.unit.schemas.kit import UNKNOWN, logical, record, serving
+from tests.unit.tables.schemas.kit import UNKNOWN, logical, record, serving
 
 import woodpecker as wp
-from woodpecker.iceberg import cells, fields, files
+from woodpecker.tables.iceberg import cells, fields, files
 
 
 def types_of(shop):
@@ -149,7 +149,7 @@ async def test_more_partitions_than_open_files_lose_no_row(shop, monkeypatch):
 
 async def test_queries_find_values_that_are_too_long_or_odd_for_bounds(shop, monkeypatch):
     monkeypatch.setattr(files, "BUFFER_BYTES", 1)
-    monkeypatch.setattr("woodpecker.iceberg.conversion.BATCH_CELLS", 14)
+    monkeypatch.setattr("woodpecker.tables.iceberg.conversion.BATCH_CELLS", 14)
     await shop.send({"note": "a"}, {"note": "z" * 5_000})
     assert (await shop.copy(schema={"note": "string"})).files == 1
     assert len(shop.table.scan("note > 'b'").to_arrow()) == 1

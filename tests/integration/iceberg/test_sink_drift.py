@@ -18,7 +18,7 @@ import pytest
 from pyiceberg import types
 from tests.integration.iceberg.drifting import Avro, Json, Never, read_json
 from tests.seeds import seeds
-from tests.unit.schemas.kit import serving
+from tests.unit.tables.schemas.kit import serving
 
 OWN_COLUMNS = 13
 RUNS = 4
@@ -212,13 +212,13 @@ def check(table, runs):
 async def copy_runs(shop, random, monkeypatch, new_run, **options):
     runs, misfits = [], 0
     # Every batch tries the fast path for JSON, which must decline what it would change.
-    monkeypatch.setattr("woodpecker.arrow.json_columns.MAX_SKIPPED_BATCHES", 0)
+    monkeypatch.setattr("woodpecker.tables.arrow.json_columns.MAX_SKIPPED_BATCHES", 0)
     for _ in range(RUNS):
         runs.append(new_run())
         await shop.send(*(payload for payload, _ in runs[-1]))
         # With small batches, columns are added between the files of one commit.
         cells = random.choice([2_000_000, 2_000, 50])
-        monkeypatch.setattr("woodpecker.iceberg.conversion.BATCH_CELLS", cells)
+        monkeypatch.setattr("woodpecker.tables.iceberg.conversion.BATCH_CELLS", cells)
         misfits += (await shop.copy(**options)).misfits
     assert check(shop.table, runs) == misfits
 
@@ -261,7 +261,7 @@ class Lagging(dict):
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_drifting_avro_with_some_json(shop, monkeypatch, seed):
     random = Random(seed)
-    monkeypatch.setattr("woodpecker.iceberg.late_schemas.PATIENCE_MS", 60_000.0)
+    monkeypatch.setattr("woodpecker.tables.iceberg.late_schemas.PATIENCE_MS", 60_000.0)
     with serving() as registry:
         registry.pages = Lagging(Random(seed))
         avro, plain = Avro(random, registry.head), Json(random)

@@ -12,8 +12,8 @@ from tests.unit.kafka.isolation_kit import transactions_in
 
 import woodpecker as wp
 from woodpecker.cli.channel import iceberg
-from woodpecker.iceberg import sink
-from woodpecker.iceberg.core.progress import PROPERTY
+from woodpecker.tables.iceberg import sink
+from woodpecker.tables.iceberg.core.progress import PROPERTY
 
 
 def from_thread(coroutine, loop):
@@ -416,7 +416,7 @@ async def test_the_status_knows_that_an_open_transaction_holds_up_the_table(shop
 
 
 async def test_a_cancelled_sink_removes_its_uncommitted_files(shop, monkeypatch):
-    monkeypatch.setattr("woodpecker.iceberg.files.BUFFER_BYTES", 1)
+    monkeypatch.setattr("woodpecker.tables.iceberg.files.BUFFER_BYTES", 1)
     monkeypatch.setattr(sink, "BATCH_BYTES", 1)
     await shop.copy()
     shop.table.transaction().set_properties(

@@ -11,9 +11,9 @@ from tests.processes import clean_env, running_async
 from tests.tiers import size
 
 import woodpecker as wp
+from woodpecker.base.host.machine import peak_rss_mb
 from woodpecker.bench import kafka
 from woodpecker.bench.processes import HOST, free_port
-from woodpecker.host.machine import peak_rss_mb
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

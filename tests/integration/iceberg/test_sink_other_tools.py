@@ -9,7 +9,7 @@ from pyiceberg.manifest import DataFile, DataFileContent
 from tests.integration.iceberg.sink_kit import TABLE, compact, name_the_catalog
 
 import woodpecker as wp
-from woodpecker.iceberg import sink, table, threaded
+from woodpecker.tables.iceberg import sink, table, threaded
 
 FILE_FIELDS = "file_path", "file_format", "partition", "record_count", "file_size_in_bytes"
 

@@ -77,7 +77,7 @@ async def test_an_unknown_catalog(shop):
 
 
 async def test_a_catalog_that_does_not_answer(shop, monkeypatch):
-    monkeypatch.setattr("woodpecker.iceberg.threaded.CATALOG_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("woodpecker.tables.iceberg.threaded.CATALOG_TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
         monkeypatch.setattr(

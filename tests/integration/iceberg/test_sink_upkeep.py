@@ -15,9 +15,9 @@ from tests.integration.iceberg.sink_kit import TABLE
 from tests.tiers import size
 
 import woodpecker as wp
-from woodpecker.iceberg import catalogs, files, orphans
-from woodpecker.iceberg.core.upkeep import MAX_AGE, MIN_COUNT, MOST_SNAPSHOTS
-from woodpecker.iceberg.table import _NEW_PROPERTIES
+from woodpecker.tables.iceberg import catalogs, files, orphans
+from woodpecker.tables.iceberg.core.upkeep import MAX_AGE, MIN_COUNT, MOST_SNAPSHOTS
+from woodpecker.tables.iceberg.table import _NEW_PROPERTIES
 
 
 def set_properties(shop, properties):
@@ -173,7 +173,7 @@ async def test_files_that_may_have_been_swept_are_not_committed(shop, monkeypatc
 
 async def test_a_commit_has_one_file_for_each_partition(shop, monkeypatch):
     monkeypatch.setattr(files, "BUFFER_BYTES", 60_000)
-    monkeypatch.setattr("woodpecker.iceberg.conversion.BATCH_CELLS", 3_000)
+    monkeypatch.setattr("woodpecker.tables.iceberg.conversion.BATCH_CELLS", 3_000)
     days = random.Random(1).choices(range(120), k=2_000)
     await shop.send(*({"n": n, "day": day, "tags": [{"a": n}]} for n, day in enumerate(days)))
     assert (await shop.copy(schema={"day": "int64"}, partition_by="day")).files == 120
@@ -208,7 +208,7 @@ async def test_upkeep_with_the_reference_rest_catalog_and_a_bucket(
     def dying(*_):
         raise PermissionError("the sink ends here")
 
-    monkeypatch.setattr("woodpecker.iceberg.table._NEW_PROPERTIES", _NEW_PROPERTIES | {
+    monkeypatch.setattr("woodpecker.tables.iceberg.table._NEW_PROPERTIES", _NEW_PROPERTIES | {
         MAX_AGE: "1", "commit.manifest.min-count-to-merge": "2", "write.metadata.previous-versions-max": "2",
     })  # fmt: skip
     async with rest_lake(seaweed, shop.directory) as lake:

@@ -13,7 +13,7 @@ from tests.integration.iceberg.sink_kit import TABLE
 
 import woodpecker as wp
 from woodpecker.cli.channel import iceberg
-from woodpecker.iceberg import reporter, rest, sink
+from woodpecker.tables.iceberg import reporter, rest, sink
 
 
 async def status(shop):

@@ -10,11 +10,11 @@ from pyiceberg.table.update.schema import UpdateSchema
 from pyiceberg.types import DoubleType
 from tests.docs import pages
 from tests.unit.kafka.service_kit import batch
-from tests.unit.schemas.kit import UNKNOWN, logical, record, serving
+from tests.unit.tables.schemas.kit import UNKNOWN, logical, record, serving
 
 import woodpecker as wp
-from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.iceberg import conversion, fields, late_schemas
+from woodpecker.streaming.codec.kafka_records import Record, pack
+from woodpecker.tables.iceberg import conversion, fields, late_schemas
 
 
 def cells(shop, *columns):

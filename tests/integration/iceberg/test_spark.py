@@ -17,7 +17,7 @@ from tests.integration.iceberg.lakes import rest_lake
 from tests.integration.iceberg.spark import PAGE, PYSPARK, spark_on
 from tests.integration.iceberg.topics import topic_named
 from tests.processes import COMMAND, clean_env, output_of
-from tests.unit.schemas.kit import record, serving
+from tests.unit.tables.schemas.kit import record, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 

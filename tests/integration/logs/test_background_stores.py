@@ -15,17 +15,17 @@ import pytest
 from tests.processes import running_async
 
 import woodpecker as wp
-from woodpecker.client.background import BackgroundWorker
-from woodpecker.client.collect import collect_log
-from woodpecker.client.import_file import import_log
-from woodpecker.client.sealing import first_to_seal, seal_log
-from woodpecker.client.verify import verify_log
-from woodpecker.client.written_index import WrittenIndex
-from woodpecker.codec import notes
-from woodpecker.core.retention import has_unsealed
-from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt
-from woodpecker.segments.file.reader import FileSource
+from woodpecker.log.export.import_file import import_log
+from woodpecker.log.formats import notes
+from woodpecker.log.integrity.verify import verify_log
+from woodpecker.log.rules.retention import has_unsealed
+from woodpecker.log.rules.space import SHORT_LIVED
+from woodpecker.log.segments.file.reader import FileSource
+from woodpecker.log.upkeep.background import BackgroundWorker
+from woodpecker.log.upkeep.collect import collect_log
+from woodpecker.log.upkeep.sealing import first_to_seal, seal_log
+from woodpecker.log.upkeep.written_index import WrittenIndex
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 SMALL = 64 << 10
@@ -222,7 +222,7 @@ WORKER = """
 import asyncio, sys
 import woodpecker.app.client, woodpecker as wp
 woodpecker.app.client.is_local = lambda _path: True
-from woodpecker.client.background import BackgroundWorker
+from woodpecker.log.upkeep.background import BackgroundWorker
 async def main():
     async with wp.connect(sys.argv[1], background=False) as client:
         print("ready", flush=True)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import woodpecker as wp
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.base import ObjectStore
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.storage.base import ObjectStore
 
 MONTH_US = 30 * 86_400_000_000
 MARK_BYTES = 96
@@ -62,7 +62,7 @@ async def test_what_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pla
             assert list(tmp_path.rglob(f"*{log_id}*")) == [tmp_path / "store/objects" / log_id]
     late = LaterRuntime(MONTH_US + 60_000_000)
     monkeypatch.setattr(  # the clock of a directory is that of its files: it moves as well
-        "woodpecker.storage.local.LocalObjectStore.clock_ms", _clock_of(late)
+        "woodpecker.log.storage.local.LocalObjectStore.clock_ms", _clock_of(late)
     )
     async with wp.connect(url, background=False, runtime=late) as client:
         await client.run_background()

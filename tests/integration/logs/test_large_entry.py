@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 import woodpecker as wp
-from woodpecker.core.ids import MAX_PAYLOAD_BYTES
-from woodpecker.host.machine import forget_peak, peak_rss_mb, rss_mb
+from woodpecker.base.host.machine import forget_peak, peak_rss_mb, rss_mb
+from woodpecker.log.rules.ids import MAX_PAYLOAD_BYTES
 
 
 async def copies_for(work):

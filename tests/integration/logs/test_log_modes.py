@@ -10,7 +10,7 @@ import pytest
 from tests.tiers import first_in_ci
 
 import woodpecker as wp
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules.ids import Kind
 
 ENTRIES = 60
 

@@ -9,7 +9,7 @@ from tests.older_stores import use_older_marker
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.client.evidence import Search
+from woodpecker.log.integrity.evidence import Search
 
 CORRUPT = 14
 

@@ -12,13 +12,13 @@ from tests.integration.released_kit import released_env
 from tests.processes import clean_env
 
 import woodpecker as wp
-from woodpecker.client.retention import drop_trimmed
-from woodpecker.client.sealing import seal_log
-from woodpecker.codec.header import MAGIC
-from woodpecker.core import spares
-from woodpecker.core.ids import Kind
-from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS
-from woodpecker.segments.file import store as file_store
+from woodpecker.base.host.filesystems import LOCAL_FILE_SYSTEMS
+from woodpecker.log.formats.header import MAGIC
+from woodpecker.log.rules import spares
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.segments.file import store as file_store
+from woodpecker.log.upkeep.retention import drop_trimmed
+from woodpecker.log.upkeep.sealing import seal_log
 
 OLD = b"old " * 25_000
 TAKE_OVER = """

@@ -14,16 +14,16 @@ from pathlib import Path
 
 import pytest
 from tests.processes import running
-from tests.unit.logstore.node_kit import NAME, Writer, ask, verdict
+from tests.unit.log.journal.node_kit import NAME, Writer, ask, verdict
 
-from woodpecker.codec.messages import Appended, Fence, RefusedReply, Voted
-from woodpecker.core import spares
-from woodpecker.core.replica import ReplicaVerdict
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Unavailable
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.messages import Appended, Fence, RefusedReply, Voted
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.log.rules import spares
+from woodpecker.log.rules.replica import ReplicaVerdict
 
 ROOT = Path(__file__).resolve().parents[3]
 LIVES = 12

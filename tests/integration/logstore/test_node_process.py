@@ -16,12 +16,12 @@ import pytest
 from tests.processes import COMMAND, spawn
 
 import woodpecker as wp
-from woodpecker.codec.messages import Done, Ping
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Conflict
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp import TcpTransport
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.messages import Done, Ping
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rpc.settings import WireSettings
+from woodpecker.log.rpc.tcp import TcpTransport
 from woodpecker.server.http import CONNECTIONS
 
 TIMEOUT_S = 60

@@ -7,9 +7,8 @@ import signal
 from pathlib import Path
 
 import aiohttp
-
-from woodpecker.testing.servers.etcd import EtcdCluster
-from woodpecker.testing.servers.logstore import LogStoreNode
+from tests.kit.servers.etcd import EtcdCluster
+from tests.kit.servers.logstore import LogStoreNode
 
 WAITS = "is waiting for its store"
 

@@ -8,25 +8,25 @@ from itertools import product
 
 import pytest
 from tests.integration.released_kit import released_env
-from tests.unit.logstore.node_kit import NAME, Writer
+from tests.unit.log.journal.node_kit import NAME, Writer
 
-from woodpecker.codec.messages import Appended, RefusedReply
-from woodpecker.core import spares
-from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS
-from woodpecker.logstore import disk_files
-from woodpecker.logstore.disk import UNIT_BYTES
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.host.filesystems import LOCAL_FILE_SYSTEMS
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.messages import Appended, RefusedReply
+from woodpecker.log.journal import disk_files
+from woodpecker.log.journal.disk import UNIT_BYTES
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.log.rules import spares
 
 SETTINGS = NodeSettings(node="n1", file_bytes=1 << 20, keep_free_bytes=0)
 START_AND_STOP = """
 import asyncio, pathlib, sys
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.base.runtime.runtime import SystemRuntime
 async def main():
     settings = NodeSettings(node="n1", file_bytes=1 << 20, keep_free_bytes=0)
     node = await Node.open(DirectoryDisk(pathlib.Path(sys.argv[1])), SystemRuntime(), settings=settings)

@@ -14,16 +14,16 @@ from types import SimpleNamespace
 
 import pytest
 from tests.integration.streaming_kit import Serving
+from tests.kit.servers.certificates import make_certificates
 from tests.processes import COMMAND
 
-from woodpecker.codec.messages import Ping
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import make_access
 from woodpecker.errors import NotFound
-from woodpecker.host.ports import free_port
-from woodpecker.rpc.credentials import make_access
-from woodpecker.rpc.tcp import TcpTransport
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.formats.messages import Ping
+from woodpecker.log.rpc.tcp import TcpTransport
 from woodpecker.streaming import connect
-from woodpecker.testing.servers.certificates import make_certificates
 
 VISITS = 12
 # The first use of a dataclass leaves garbage. So does gRPC when it looks for a call's handler, but

@@ -19,15 +19,15 @@ from tests.combinations.day.services import Service
 from tests.combinations.day.stores import Location
 from tests.integration.console.browser_kit import chromium, watched
 from tests.integration.monitoring.test_prometheus import MONITORING, Prometheus, faster
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.member import MemberNode
 from tests.processes import COMMAND, running
 
 import woodpecker as wp
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.ports import free_port
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.member import MemberNode
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context
 
 WAIT_MS = TIMEOUT_S * 1000
 

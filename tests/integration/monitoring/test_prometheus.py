@@ -18,11 +18,11 @@ from tests.combinations.day.clients.kafka import KafkaClient
 from tests.combinations.day.services import Service
 from tests.combinations.day.stores import Location
 from tests.docs.pages import ROOT, blocks
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.member import MemberNode
 
 import woodpecker as wp
-from woodpecker.host.direct_http import open_directly
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.member import MemberNode
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 MONITORING = ROOT / "deploy" / "monitoring"

@@ -13,7 +13,7 @@ from tests.combinations.day.services import Standalone, TwoWorkers
 from tests.combinations.day.stores import Location
 
 import woodpecker as wp
-from woodpecker.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import open_directly
 
 
 def samples(service, name):

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from tests.integration.programs.test_forks import run
-from tests.unit.codec.test_records import BARE
+from tests.unit.log.formats.test_records import BARE
 
-from woodpecker.codec.records import encode_manifest
+from woodpecker.log.formats.records import encode_manifest
 
 AT_ONCE = """
     import os, sys, threading
     from concurrent.futures import ThreadPoolExecutor
-    from woodpecker.codec import records
+    from woodpecker.log.formats import records
     from woodpecker.streaming.codec import records as stream_records
     from woodpecker.streaming.core.access.grants import Rules
 

@@ -12,7 +12,7 @@ from tests.integration.cluster_kit import dev_cluster
 from tests.processes import clean_env
 from tests.tiers import first_in_ci
 
-from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
 
 # Two workers, as gunicorn and Celery start them: the parent's clients are open, and go on after the fork.
 PREFORK = """
@@ -200,7 +200,7 @@ NO_COPY = """
     import logging, os, sys
     import grpc
     import woodpecker as wp
-    from woodpecker.runtime import reloading
+    from woodpecker.base.runtime import reloading
 
     def refuse():
         raise OSError
@@ -220,7 +220,7 @@ SHARED_LIBGRPC = """
     import os, sys
     import grpc
     import woodpecker as wp
-    from woodpecker.runtime import forks
+    from woodpecker.base.runtime import forks
 
     grpc.aio.init_grpc_aio()
 
@@ -246,8 +246,8 @@ SHARED_LIBGRPC = """
 TWO_COPIES = """
     import asyncio, sys
     import grpc
-    from woodpecker.runtime import grpc_wakeups
-    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.base.runtime import grpc_wakeups
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.server.roles.streaming import _make_server
     from woodpecker.streaming.transport.services import Services
 
@@ -275,7 +275,7 @@ TWO_COPIES = """
 """
 SERVING = """
     import asyncio, os, signal, sys
-    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.server.roles.streaming import _make_server
     from woodpecker.streaming.transport.services import Services
 

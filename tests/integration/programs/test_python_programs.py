@@ -20,7 +20,7 @@ from tests.processes import SRC, clean_env, spawn
 from tests.tiers import size
 
 import woodpecker as wp
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 WORKER = Path(__file__).with_name("stopping_worker.py")
 KEYS = 40

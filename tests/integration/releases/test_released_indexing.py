@@ -8,9 +8,9 @@ import pytest
 from tests.integration.released_kit import released_env
 
 import woodpecker as wp
+from woodpecker.base.security.credentials import Access
 from woodpecker.cli.cluster.upgrade import _raise_level
-from woodpecker.core import indexing
-from woodpecker.rpc.credentials import Access
+from woodpecker.log.rules import indexing
 
 OLD_PROGRAM = """
 import asyncio, sys

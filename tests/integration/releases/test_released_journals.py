@@ -8,17 +8,17 @@ import sys
 from contextlib import AsyncExitStack
 
 from tests.integration.released_kit import released_env
+from tests.kit.servers.logstore import LogStoreNode
 from tests.processes import running_async
 
 import woodpecker as wp
-from woodpecker.core.ids import State
-from woodpecker.testing.servers.logstore import LogStoreNode
+from woodpecker.log.rules.ids import State
 
 RELEASE = "b1a14c03"
 
 IMPATIENT_NODE = """
 from woodpecker.__main__ import main
-from woodpecker.core import silent_writers as rules
+from woodpecker.log.rules import silent_writers as rules
 rules.QUIET_MS, rules.OVERDUE_MS, rules.TURN_MS = 500, 2_000, 0
 main()
 """
@@ -27,7 +27,7 @@ main()
 PAUSED_WRITER = """
 import asyncio, os, signal, sys
 import woodpecker as wp
-from woodpecker.segments.quorum import watch
+from woodpecker.log.segments.quorum import watch
 watch.TELL_MS = 1e9
 
 async def main():

@@ -37,8 +37,8 @@ EXAMPLES = [
     "integration/iceberg/test_sink_changes.py::test_the_python_block_of_the_manual",
     "integration/iceberg/test_sink_changes.py::test_the_commands_of_the_manual_and_the_status",
     "kafka/test_fixture.py::test_the_manual_and_a_run_that_does_not_use_the_fixture",
-    "unit/mirror/test_client_config.py::test_the_manuals_file_is_read_however_it_was_saved",
-    "unit/mirror/test_token_logins.py::test_the_manuals_files_are_read",
+    "unit/tools/mirror/test_client_config.py::test_the_manuals_file_is_read_however_it_was_saved",
+    "unit/tools/mirror/test_token_logins.py::test_the_manuals_files_are_read",
     "integration/iceberg/test_sink_widening.py::test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual",
     "kafka/test_fixture.py::test_the_manuals_configuration_and_markers",
 ]

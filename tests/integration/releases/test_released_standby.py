@@ -8,7 +8,7 @@ import sys
 import pytest
 from tests.integration.released_kit import released_env
 from tests.processes import running_async
-from tests.unit.client.test_replica import recovered, with_snapshots
+from tests.unit.log.test_replica import recovered, with_snapshots
 
 import woodpecker as wp
 

@@ -17,11 +17,11 @@ from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.payloads import make_pool
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import open_target
-from woodpecker.client.sealing import seal_log
-from woodpecker.core import rolling, window
-from woodpecker.core.manifest import Options
 from woodpecker.errors import Fenced
-from woodpecker.segments.object import link
+from woodpecker.log.rules import rolling, window
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.segments.object import link
+from woodpecker.log.upkeep.sealing import seal_log
 
 SLOTS = window.MOST_WRITING_SLOTS
 WINDOW_ENTRIES = SLOTS * window.REQUEST_BYTES // ENTRY_BYTES

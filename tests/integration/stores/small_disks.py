@@ -24,7 +24,7 @@ from confluent_kafka.admin import (
 from tests.integration.released_kit import released_env
 from tests.processes import COMMAND, clean_env, spawn
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 MB = 1_000_000
 NOISE = random.Random(1).randbytes(4 << 20)

@@ -6,10 +6,10 @@ import asyncio
 import subprocess
 
 import pytest
+from tests.kit.servers.fault_proxy import FaultProxy
+from tests.kit.servers.rclone import RcloneServer
 
 import woodpecker as wp
-from woodpecker.testing.servers.fault_proxy import FaultProxy
-from woodpecker.testing.servers.rclone import RcloneServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 PROBES = 5  # PUTs of both probes together: two creates, a create and two replaces

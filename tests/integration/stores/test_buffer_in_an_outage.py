@@ -6,9 +6,8 @@ import sys
 
 import pytest
 from tests.integration.etcd_kit import a_site
+from tests.kit.servers.fault_proxy import Fault, FaultProxy, FaultRule
 from tests.processes import clean_env, running
-
-from woodpecker.testing.servers.fault_proxy import Fault, FaultProxy, FaultRule
 
 pytestmark = pytest.mark.slow
 

@@ -7,14 +7,14 @@ import sys
 
 from tests.processes import running_async
 
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.local import LocalObjectStore
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage.local import LocalObjectStore
 
 COUNTER = """
 import asyncio, sys
 from woodpecker.errors import AlreadyExists, Conflict, OutcomeUnknown
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.local import LocalObjectStore
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage.local import LocalObjectStore
 
 async def main(root, name):
     store = LocalObjectStore(root, SystemRuntime())

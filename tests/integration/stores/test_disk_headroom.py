@@ -12,9 +12,9 @@ import pytest
 from tests.integration.stores.test_full_disk import fill
 
 import woodpecker as wp
-from woodpecker.core import disk_space
-from woodpecker.segments.file import append
-from woodpecker.storage.local_files import TEMP_PREFIX
+from woodpecker.log.rules import disk_space
+from woodpecker.log.segments.file import append
+from woodpecker.log.storage.local_files import TEMP_PREFIX
 from woodpecker.streaming import standalone
 from woodpecker.streaming.node.archive import store as archive_store
 from woodpecker.streaming.node.archive.joining import Join

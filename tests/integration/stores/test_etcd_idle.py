@@ -6,21 +6,21 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from tests.kit.servers.etcd import EtcdCluster
 
-from woodpecker.core.membership import Load
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
-from woodpecker.metadata.etcd import EtcdMetadata
-from woodpecker.metadata.etcd_versions import revision_of
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.node_session import NodeSession as LogStoreSession
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.etcd import EtcdMetadata
+from woodpecker.log.metadata.etcd_versions import revision_of
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.node_session import NodeSession as LogStoreSession
+from woodpecker.log.rules.membership import Load
 from woodpecker.streaming.codec.records import COUNTERS, NODES
 from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.servers.etcd import EtcdCluster
 
 RUNTIME = SystemRuntime()
 SETTINGS = replace(DEFAULTS, beat_ms=100, session_ttl_ms=2_000)

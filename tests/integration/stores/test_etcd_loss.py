@@ -10,10 +10,10 @@ import sys
 import pytest
 from tests.integration.etcd_kit import PATIENCE_S, a_site
 from tests.integration.stores.test_etcd_restore import entries_of
+from tests.kit.servers.member import MemberNode
 from tests.processes import clean_env, output_of
 
 import woodpecker as wp
-from woodpecker.testing.servers.member import MemberNode
 
 RELEASE = "c91a35ef"
 CORRUPT = 14

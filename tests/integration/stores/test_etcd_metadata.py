@@ -12,7 +12,11 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 import pytest
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.etcd import EtcdCluster
 
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import (
     Conflict,
     InvalidRequest,
@@ -20,13 +24,9 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
-from woodpecker.metadata.base import NO_VERSION
-from woodpecker.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
-from woodpecker.metadata.etcd_versions import revision_of
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.etcd import EtcdCluster
+from woodpecker.log.metadata.base import NO_VERSION
+from woodpecker.log.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
+from woodpecker.log.metadata.etcd_versions import revision_of
 from woodpecker.testing.servers.relay import Relay
 
 T = TypeVar("T")
@@ -357,7 +357,7 @@ def test_without_the_extra_the_text_says_how_to_get_it():
         sys.modules["grpc"] = None
         from woodpecker.errors import InvalidRequest
         try:
-            import woodpecker.metadata.etcd
+            import woodpecker.log.metadata.etcd
         except InvalidRequest as error:
             print(error)
     """

@@ -9,14 +9,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.integration.cluster_kit import quick_command
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.etcd import EtcdCluster
 
 import woodpecker as wp
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
-from woodpecker.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.etcd import EtcdCluster
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
 from woodpecker.testing.servers.relay import Relay
 
 KEY = "meta/log/orders"

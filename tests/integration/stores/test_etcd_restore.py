@@ -15,10 +15,10 @@ from contextlib import closing
 import pytest
 from confluent_kafka import TopicPartition
 from tests.integration.etcd_kit import PATIENCE_S, a_site
+from tests.kit.servers.logstore import LogStoreNode
 from tests.processes import clean_env, running
 
 import woodpecker as wp
-from woodpecker.testing.servers.logstore import LogStoreNode
 
 CASES = list(itertools.product(["object", "quorum"], ["running", "killed"], ["system", "newest"]))
 ADVICE = "woodpecker repair"

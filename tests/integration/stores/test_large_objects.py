@@ -11,8 +11,8 @@ import pytest
 from tests import large_objects
 from tests.large_objects import check, key_of, store_at, write
 
+from woodpecker.base.host.filesystems import file_system_of
 from woodpecker.errors import Unavailable
-from woodpecker.host.filesystems import file_system_of
 
 # Each script mounts a file system on the directory `mount`.
 LAYERS = """

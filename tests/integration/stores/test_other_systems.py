@@ -16,7 +16,7 @@ from tests.docs.pages import ROOT
 from tests.integration.streaming_kit import up
 from tests.processes import COMMAND
 
-from woodpecker.host.programs import ProgramMissing, find_program
+from woodpecker.base.host.programs import ProgramMissing, find_program
 
 README = "tests/docs/test_readme.py"
 DIRECTORIES = "tests/compatibility/portable/test_directories.py"

@@ -8,13 +8,13 @@ import uuid
 
 import pytest
 from aiohttp import web
+from tests.kit.conformance.object_store import listing, stream
+from tests.kit.servers.fault_proxy import FaultProxy, answer_error
 from tests.processes import COMMAND, clean_env
 
 import woodpecker as wp
 from woodpecker.app.client import open_objects
-from woodpecker.host.ports import free_port
-from woodpecker.testing.conformance.object_store import listing, stream
-from woodpecker.testing.servers.fault_proxy import FaultProxy, answer_error
+from woodpecker.base.host.ports import free_port
 
 CREATE, SWAP = "If-None-Match", "If-Match"
 GAP_S = 0.2

@@ -4,10 +4,10 @@ import asyncio
 import shutil
 
 import pytest
+from tests.kit.servers.etcd import EtcdCluster
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.testing.servers.etcd import EtcdCluster
 
 INVALID, CORRUPT = 3, 14
 

@@ -10,7 +10,7 @@ import pytest
 from tests.integration.cluster_kit import START_TIMEOUT_S, command
 from tests.processes import COMMAND, clean_env, running
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 
 pytestmark = pytest.mark.slow
 

@@ -8,15 +8,15 @@ from functools import partial
 import pytest
 from tests.docs.pages import blocks
 from tests.integration.stores.whole_life import live
+from tests.kit.servers.azurite import AzuriteServer, install_azurite
+from tests.kit.servers.certificates import make_certificates
+from tests.kit.servers.etcd import EtcdCluster
+from tests.kit.servers.forbidding import ForbiddingProxy
+from tests.kit.servers.gcs import GcsServer
 
 import woodpecker as wp
+from woodpecker.base.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.errors import NotFound, Unavailable
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
-from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
-from woodpecker.testing.servers.certificates import make_certificates
-from woodpecker.testing.servers.etcd import EtcdCluster
-from woodpecker.testing.servers.forbidding import ForbiddingProxy
-from woodpecker.testing.servers.gcs import GcsServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 import woodpecker as wp
-from woodpecker.core.ids import State
+from woodpecker.log.rules.ids import State
 
 Connect = Callable[..., wp.Client]
 

@@ -14,7 +14,6 @@ from tests.kafka.test_acls import PASSWORD, client_of
 from tests.unit.kafka.acl_kit import SHA_256, SHA_512, acls, creating, logs_in, upsertion
 from tests.unit.kafka.share_kit import said
 
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.api.configs import BROKER, GROUP, SET, TOPIC
 from woodpecker.kafka.wire import (
     acls_api,
@@ -32,6 +31,7 @@ from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import Record, pack
 
 WAIT_MS = 10_000
 ANY = 1  # in a filter of ACLs

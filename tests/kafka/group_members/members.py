@@ -19,8 +19,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.kafka.conftest import CACHE, built_by_go, built_by_javac, node_with
 from tests.processes import running_async
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.peers.kafka_server import kafka_jars
-from woodpecker.runtime.tasks import cancel_and_wait
 
 WAIT_S = 60
 LIBRARIES = ("java", "librdkafka", "franz", "kafkajs")

@@ -5,10 +5,10 @@ from statistics import fmean, median
 
 import pytest
 
+from woodpecker.base.host.memory import WINDOWS
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.kafka import flood_mb_s, steady_latencies
 from woodpecker.bench.distant.model import run_model
-from woodpecker.host.memory import WINDOWS
 
 
 @pytest.mark.parametrize(

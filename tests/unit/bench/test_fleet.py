@@ -7,7 +7,7 @@ from woodpecker.bench.fleet.check import Comparison
 from woodpecker.bench.fleet.figures import Sample, recovered_s, span_figures
 from woodpecker.bench.fleet.plan import FLEETS, STAMP, Fleet, body_of
 from woodpecker.cli.main import app
-from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.streaming.codec.kafka_records import Record, pack
 
 TEXT, SIZE = bytes(range(256)) * 20, 200
 ACKED = {7: b"1110", 8: b"1"}

@@ -6,9 +6,9 @@ import pytest
 
 from woodpecker.bench.report import Row
 from woodpecker.bench.requests import GIB, Requests, priced
-from woodpecker.core.costs import MONTH_S, RequestPrices
+from woodpecker.log.rules.costs import MONTH_S, RequestPrices
+from woodpecker.log.storage.cloud_stream import PART_BYTES
 from woodpecker.observability.names import Counter
-from woodpecker.storage.cloud_stream import PART_BYTES
 
 
 def test_requests_are_counted_as_they_are_billed():

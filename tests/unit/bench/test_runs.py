@@ -9,6 +9,7 @@ import os
 import pytest
 from typer.testing import CliRunner
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench import append, loads, many_logs, mixed, read, reopen, tail
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.pairs import Plan
@@ -18,7 +19,6 @@ from woodpecker.bench.raw_object import repeated
 from woodpecker.bench.target import make_target, open_target
 from woodpecker.cli.main import app
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import now
 
 SHORT = Plan(pairs=2, seconds=0.02)
 

@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.cli.main import app
-from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, User

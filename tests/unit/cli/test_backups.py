@@ -11,9 +11,9 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup import planning
 from woodpecker.cli.common.progress import Progress
+from woodpecker.tools import backup
+from woodpecker.tools.backup import planning
 
 URL = "s3://backups/wal?endpoint=http://127.0.0.1:1&access_key_id=id&secret_access_key=hush"
 

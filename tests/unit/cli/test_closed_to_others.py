@@ -12,7 +12,7 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.app.client import check_for_server
-from woodpecker.host.permissions import close_to_others, others_can_read
+from woodpecker.base.host.permissions import close_to_others, others_can_read
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from tests.unit.client.test_old_metadata import put_back
+from tests.unit.log.test_old_metadata import put_back
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone

@@ -20,9 +20,9 @@ from typer.testing import CliRunner
 import woodpecker as wp
 from woodpecker import __version__
 from woodpecker.cli.main import app
-from woodpecker.core.membership import NodeRecord
-from woodpecker.core.options import BOUNDS
-from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.membership import NodeRecord
+from woodpecker.log.rules.options import BOUNDS
 
 FILES = {
     "empty": b"",

@@ -10,9 +10,9 @@ import pytest
 
 from woodpecker.app.store.urls import as_url
 from woodpecker.config import SETTINGS, Config, load, paths
-from woodpecker.core.options import BOUNDS
 from woodpecker.errors import InvalidRequest
-from woodpecker.storage.cloud_profile import read_profile
+from woodpecker.log.rules.options import BOUNDS
+from woodpecker.log.storage.cloud_profile import read_profile
 
 
 @pytest.fixture

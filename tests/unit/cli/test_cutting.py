@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from woodpecker.cli.common.cutting import JsonLines, Lines, Pieces, make_cutter
 from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.cli.common.formats import Format
-from woodpecker.client.entry import Entry
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.entry import Entry
 
 bytes_with_newlines = st.lists(
     st.sampled_from([b"\n", b"\r\n", b"\0", b"\xff\xfe", b"text", b"\xe2\x80\xa8"])

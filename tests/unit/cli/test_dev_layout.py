@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from woodpecker.base.host.ports import reserve
 from woodpecker.cli.dev import layout as dev_layout
 from woodpecker.cli.dev.layout import Wanted, lay_out
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.ports import reserve
 
 
 @pytest.fixture

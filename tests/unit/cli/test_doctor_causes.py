@@ -7,11 +7,11 @@ from contextlib import contextmanager
 
 import pytest
 from tests.unit.cli.kit import Cli
-from tests.unit.storage.answers_kit import Answer, refusal, serving
+from tests.unit.log.storage.answers_kit import Answer, refusal, serving
 
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.url import parse_store_url
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.url import parse_store_url
 
 NO_BULK_DELETE = refusal(501, "NotImplemented")
 

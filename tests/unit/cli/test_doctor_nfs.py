@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from woodpecker.base.host import filesystems
 from woodpecker.cli.cluster.probes import Findings, probe_directory
-from woodpecker.host import filesystems
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.unit.base.test_text import ENCODINGS, ENDS
 from tests.unit.cli.kit import Cli
-from tests.unit.core.test_text import ENCODINGS, ENDS
 
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import JsonLines

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from woodpecker.host.permissions import others_can_read
+from woodpecker.base.host.permissions import others_can_read
 
 
 @pytest.mark.parametrize(

@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from tests.unit.core.test_text import ENCODINGS, ENDS
+from tests.unit.base.test_text import ENCODINGS, ENDS
 
+from woodpecker.base.security.credentials import make_access
+from woodpecker.base.text import decode_text, lines_of_text
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import JsonLines
 from woodpecker.cli.common.documents import Documents
 from woodpecker.config import load
-from woodpecker.core.text import decode_text, lines_of_text
-from woodpecker.rpc.credentials import make_access
 
 TIME_US = 1_797_641_819_018_000
 

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.cli.kit import Cli
 
+from woodpecker.base.security.credentials import Access
 from woodpecker.bench.processes import without_keys
-from woodpecker.rpc.credentials import Access
 from woodpecker.server.console import commands
 
 KEY = "secretsecret"

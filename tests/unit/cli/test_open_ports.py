@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.rpc.credentials import Access
+from woodpecker.base.security.credentials import Access
 from woodpecker.server.console import open_ports
 from woodpecker.server.console.survey import survey
 

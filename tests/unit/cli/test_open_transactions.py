@@ -16,7 +16,7 @@ from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from woodpecker.cli.channel import message_output
 from woodpecker.cli.common.formats import Shape
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.group_admin import GroupAdmin
+from woodpecker.kafka.admin.group_admin import GroupAdmin
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -11,7 +11,7 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.cluster import mode as mode_command
-from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 
 
 def test_the_mode_is_shown_while_no_segment_is_open(tmp_path):

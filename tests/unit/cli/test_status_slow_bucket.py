@@ -16,11 +16,11 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import URL, ModelBucket, run_model
 from woodpecker.cli.cluster import journal_nodes, snapshot, status
 from woodpecker.cli.common.session import Session
-from woodpecker.core.membership import NodeState
-from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.membership import NodeState
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 
 pytestmark = pytest.mark.deep
 

@@ -8,10 +8,10 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.cli.cluster import stream_nodes
-from woodpecker.core import membership
-from woodpecker.metadata import node_records
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata import node_records
+from woodpecker.log.rules import membership
 from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.records import (

@@ -5,7 +5,7 @@ import asyncio
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
 from woodpecker.streaming.codec.records import COORDINATOR, FEATURES
 from woodpecker.streaming.core.cluster.election import elected
 from woodpecker.streaming.core.features import LEVEL

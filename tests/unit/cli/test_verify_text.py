@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from woodpecker.cli.log.maintenance import _verdict_text
-from woodpecker.client.snapshot_checks import SnapshotId
-from woodpecker.client.verify import VerifyReport
+from woodpecker.log.integrity.verify import VerifyReport
+from woodpecker.log.replicas.snapshot_checks import SnapshotId
 
 
 @pytest.mark.parametrize(

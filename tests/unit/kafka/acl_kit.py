@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.core.scram import HASHES, ClientStart, salted
+from woodpecker.base.security.scram import HASHES, ClientStart, salted
 from woodpecker.kafka.api.acls import creation_of
 from woodpecker.kafka.api.passwords import MECHANISMS
 from woodpecker.kafka.wire.acls_api import CreateAclsRequest

@@ -3,14 +3,14 @@ from __future__ import annotations
 import pytest
 from tests.unit.kafka.memory_log import MemoryLog
 
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.keyring import Keyring
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.groups.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer, Listener
-from woodpecker.kafka.session import KafkaConnectionState
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Rules
 

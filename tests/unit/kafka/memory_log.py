@@ -7,7 +7,6 @@ import itertools
 from dataclasses import dataclass, field
 from typing import Any
 
-from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.outcomes import BatchOutcome
 from woodpecker.kafka.ports import (
@@ -20,6 +19,7 @@ from woodpecker.kafka.ports import (
     Topic,
 )
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import read_head, unpack
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.groups.records import Group, committed, forgotten, rebalanced
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable

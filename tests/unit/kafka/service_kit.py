@@ -8,17 +8,17 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from woodpecker.app import client
-from woodpecker.codec.kafka_records import Record, head_with, pack, read_head, unpack
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
 from woodpecker.kafka.backend.assembly import start_backend
-from woodpecker.kafka.connection import KafkaConnection, Shared
+from woodpecker.kafka.connection.connection import KafkaConnection, Shared
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import Standalone, standalone
+from woodpecker.streaming.codec.kafka_records import Record, head_with, pack, read_head, unpack
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.metadata.access import AccessRecords

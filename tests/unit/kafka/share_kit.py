@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.kafka.api.configs import DELETE, GROUP, SET
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire import share_groups_api as groups
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest
+from woodpecker.streaming.codec.kafka_records import read_head, unpack
 
 EARLIEST = {"share.auto.offset.reset": "earliest"}
 

@@ -9,13 +9,13 @@ from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 
-from woodpecker.kafka.acceptor import ADMIT_US, Acceptor
-from woodpecker.kafka.arrivals import IN_ORDER_MS, Arrival, Arrivals
-from woodpecker.kafka.connection_limit import connection_limit
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scheduler import ITERATION_US, Scheduler
+from woodpecker.kafka.connection.acceptor import ADMIT_US, Acceptor
+from woodpecker.kafka.connection.arrivals import IN_ORDER_MS, Arrival, Arrivals
+from woodpecker.kafka.connection.connection_limit import connection_limit
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.scheduler import ITERATION_US, Scheduler
 
 
 @asynccontextmanager
@@ -66,7 +66,7 @@ def test_a_crowd_is_accepted_neither_at_once_nor_one_in_each_iteration(loop, mon
             assert sorted(peers) == sorted(one.getsockname() for one in crowd)
             assert len(counts) > 80 * ADMIT_US / ITERATION_US
 
-    monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
+    monkeypatch.setattr("woodpecker.base.runtime.scheduler.BURST_US", 0)
     pytest.importorskip(loop).run(play())
 
 

@@ -10,9 +10,9 @@ import pytest
 from tests.unit.kafka.acl_kit import SHA_256, SHA_512, acl, acls, creating, logs_in, upsertion
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
-from woodpecker.core import passes
+from woodpecker.base.security import passes
 from woodpecker.kafka.api.acls import ANY, creation_of
-from woodpecker.kafka.connection import LINGER_S
+from woodpecker.kafka.connection.connection import LINGER_S
 from woodpecker.kafka.wire.acls_api import AclFilter, CreateAclsRequest, DeleteAclsRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.passwords_api import (

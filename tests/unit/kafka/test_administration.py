@@ -6,7 +6,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 
 from woodpecker.kafka.context import BrokerAddress
-from woodpecker.kafka.replicas import FACTOR, Placement
+from woodpecker.kafka.topics.replicas import FACTOR, Placement
 from woodpecker.kafka.wire import cluster_api, replicas_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.standalone import NAME

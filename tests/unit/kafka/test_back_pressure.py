@@ -9,14 +9,14 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request, service_on
 
 from woodpecker import connect
+from woodpecker.base.runtime import scheduler
 from woodpecker.errors import Overloaded
-from woodpecker.kafka import connection, request_shares
+from woodpecker.kafka.connection import connection, request_shares
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
-from woodpecker.runtime import scheduler
-from woodpecker.segments.object.writer import ObjectSegmentWriter
-from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.log.segments.object.writer import ObjectSegmentWriter
+from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -12,16 +12,16 @@ from collections import deque
 import pytest
 from tests.unit.kafka.wire.examples import example
 
-from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.kafka import connection
-from woodpecker.kafka.connection import HELD_MAX_COUNT
-from woodpecker.kafka.frame_reader import BUFFER_BYTES, FRAME_MAX_BYTES, FrameReader
-from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.connection import connection
+from woodpecker.kafka.connection.connection import HELD_MAX_COUNT
+from woodpecker.kafka.connection.frame_reader import BUFFER_BYTES, FRAME_MAX_BYTES, FrameReader
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.tables import layout_of
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.streaming.codec.kafka_records import Record, pack
 
 ROUNDS = 40
 

@@ -11,11 +11,11 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import change_rules, reader_with_a_key
 
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.access import users
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.unit.kafka.memory_log import NODE
 
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest

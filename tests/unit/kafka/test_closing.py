@@ -12,7 +12,8 @@ from tests.unit.kafka.acl_kit import logs_in
 from tests.unit.kafka.service_kit import Wire, a_service, bare_connection, batch, produce_request
 from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
 
-from woodpecker.kafka import connection, dispatch
+from woodpecker.kafka import dispatch
+from woodpecker.kafka.connection import connection
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.records_api import ListOffsetsRequest
 from woodpecker.kafka.wire.session_api import (

@@ -9,9 +9,9 @@ from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.test_fetch import delete_records
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.configs import APPEND, SUBTRACT, TOPIC
 from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import ChangeConfigsRequest, ChangedResource, SettingChange
 from woodpecker.streaming.coordinator.changing import Changes

@@ -7,8 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import structs
 
-from woodpecker.codec import kafka_records
-from woodpecker.codec.kafka_records import (
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.backend.native import batch_of
+from woodpecker.streaming.codec import kafka_records
+from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
     KeyedBatch,
     OpenBatch,
@@ -20,8 +22,6 @@ from woodpecker.codec.kafka_records import (
     unpack,
     with_append_time,
 )
-from woodpecker.errors import Corrupt
-from woodpecker.kafka.backend.native import batch_of
 from woodpecker.streaming.core.values import TOMBSTONE
 from woodpecker.streaming.frames import Messages
 

@@ -9,7 +9,7 @@ import struct
 import pytest
 from tests.unit.kafka.service_kit import Wire, bare_connection
 
-from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.wire.apis import API_VERSIONS
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.groups_api import SyncGroupRequest, SyncGroupResponse

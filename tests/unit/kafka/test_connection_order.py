@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 
-from woodpecker.kafka.connection_order import ConnectionOrder
+from woodpecker.kafka.connection.connection_order import ConnectionOrder
 from woodpecker.streaming.core.txn.coordinator import Holder
 
 

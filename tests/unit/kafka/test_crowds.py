@@ -17,14 +17,14 @@ from tests.unit.kafka.test_fetch import (
     sizes,
 )
 
-from woodpecker.kafka.empty_answer import PATIENT_VERSION
-from woodpecker.kafka.response_memory import STARVED_BYTES, ResponseMemory
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.kafka.connection.response_memory import STARVED_BYTES, ResponseMemory
+from woodpecker.kafka.fetch.empty_answer import PATIENT_VERSION
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import FetchRequest, ProduceRequest
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.testing.virtual import on_virtual_time
@@ -213,7 +213,7 @@ async def test_a_new_member_keeps_its_id_and_its_session_while_its_requests_are_
 
 @on_virtual_time
 async def test_a_connection_that_never_repeats_its_refused_batches_is_closed(monkeypatch, caplog):
-    monkeypatch.setattr("woodpecker.kafka.connection.REFUSED_MAX_COUNT", 2)
+    monkeypatch.setattr("woodpecker.kafka.connection.connection.REFUSED_MAX_COUNT", 2)
     async with a_service() as service:
         await a_client(service)
         (connection,) = service.server._connections

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import back_up, restored
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.test_permissions import two_users
+from tests.unit.tools.backup.kit import back_up, restored
 
 from woodpecker.kafka.api.configs import BROKER, DELETE, SET
 from woodpecker.kafka.wire import topics_api as api

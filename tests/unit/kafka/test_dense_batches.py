@@ -1,6 +1,6 @@
 """However many records a batch has, the event loop does little in each of its iterations.
 
-The work is counted in calls of functions. ``python -m tests.costs.odd_batches`` prints CPU times.
+The work is counted in calls of functions. ``python -m benchmarks.odd_batches`` prints CPU times.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
-from tests.costs.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
-from tests.costs.odd_batches.readers import (
+from benchmarks.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
+from benchmarks.odd_batches.readers import (
     COMPLETE,
     READERS,
     consumer,
@@ -28,12 +28,12 @@ from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
 import woodpecker as wp
-from woodpecker.codec.kafka_records import QUICK_RECORDS, OpenBatch
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.messages import read_partition
 from woodpecker.streaming.client.read import iceberg_source
+from woodpecker.streaming.codec.kafka_records import QUICK_RECORDS, OpenBatch
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
 from woodpecker.streaming.node.queues import payloads
 from woodpecker.streaming.node.queues.letters import read_letters

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from tests.unit.kafka.service_kit import batch, produce_request
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 
-from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.streaming.codec.kafka_compression import crc32c
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused

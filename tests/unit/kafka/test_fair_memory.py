@@ -10,7 +10,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import request
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import standalone
 from woodpecker.testing.virtual import on_virtual_time
 

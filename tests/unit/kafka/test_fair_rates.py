@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.deep

@@ -8,11 +8,14 @@ from collections import Counter
 from random import Random
 
 import pytest
-from tests.costs.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
-from tests.costs.odd_batches.readers import COMPLETE, READERS, finish, plant
+from benchmarks.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
+from benchmarks.odd_batches.readers import COMPLETE, READERS, finish, plant
 from tests.unit.kafka.service_kit import a_service, produce_request
 
-from woodpecker.codec.kafka_records import (
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest
+from woodpecker.streaming.codec.kafka_records import (
     HEAD,
     QUICK_RECORDS,
     OpenBatch,
@@ -21,9 +24,6 @@ from woodpecker.codec.kafka_records import (
     pack,
     read_head,
 )
-from woodpecker.errors import Corrupt
-from woodpecker.kafka.wire.errors import Error
-from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.virtual import on_virtual_time
 

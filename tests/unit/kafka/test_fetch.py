@@ -9,8 +9,7 @@ import pytest
 from tests.seeds import seeds
 from tests.unit.kafka.service_kit import a_service, batch
 
-from woodpecker.codec.kafka_records import read_head
-from woodpecker.core.passes import KEY_BYTES, key_text
+from woodpecker.base.security.passes import KEY_BYTES, key_text
 from woodpecker.errors import NotWritten
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.wire import records_api
@@ -27,6 +26,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.tables import decode
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
+from woodpecker.streaming.codec.kafka_records import read_head
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.read import moving_starts

@@ -15,7 +15,7 @@ from tests.unit.kafka.test_fetch import (
     request,
 )
 
-from woodpecker.kafka import fetch_session
+from woodpecker.kafka.fetch import fetch_session
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ForgottenTopic
 from woodpecker.streaming.core.access import users

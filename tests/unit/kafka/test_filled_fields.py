@@ -10,7 +10,7 @@ from tests.unit.kafka.test_share_fetch import two_members
 
 from woodpecker.kafka.api.configs import BROKER, GROUP, TOPIC
 from woodpecker.kafka.api.topics import create_topics
-from woodpecker.kafka.topic_settings import SETTINGS
+from woodpecker.kafka.topics.topic_settings import SETTINGS
 from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error

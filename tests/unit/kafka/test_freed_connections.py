@@ -18,7 +18,7 @@ from tests.unit.kafka.distant_kit import (
 from tests.unit.kafka.share_kit import Sharer, described
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 
-from woodpecker.kafka.session import READS_AT_ONCE
+from woodpecker.kafka.connection.session import READS_AT_ONCE
 from woodpecker.kafka.wire import groups_api, transactions_api
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
 from woodpecker.kafka.wire.errors import Error

@@ -15,10 +15,10 @@ from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import fetch, waiting
 from tests.unit.kafka.test_fetch_sessions import SessionClient, news
 
-from woodpecker.codec.kafka_records import CONTROL, read_head
 from woodpecker.kafka.backend import fetcher
 from woodpecker.kafka.backend.fetcher import Found
 from woodpecker.kafka.ports import Fetched, StoredBatch
+from woodpecker.streaming.codec.kafka_records import CONTROL, read_head
 from woodpecker.streaming.node.read import offset_reader
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.testing.virtual import on_virtual_time

@@ -6,7 +6,7 @@ import struct
 
 from tests.unit.kafka.service_kit import a_service, batch
 
-from woodpecker.kafka.group_admin import GroupAdmin
+from woodpecker.kafka.admin.group_admin import GroupAdmin
 from woodpecker.kafka.wire import groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.virtual import on_virtual_time

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from woodpecker.errors import NotFound, Unavailable
-from woodpecker.kafka.group_admin import EARLIEST, GroupAdmin
+from woodpecker.kafka.admin.group_admin import EARLIEST, GroupAdmin
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 

@@ -13,8 +13,8 @@ from tests.unit.kafka.test_shared_steps import calls_of
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.groups.consumer import ConsumerRules, Consumers, Heartbeat
-from woodpecker.kafka.share_settings import DELIVERY_LIMIT, ISOLATION, LOCK_MS
-from woodpecker.kafka.topic_matching import pattern_matches
+from woodpecker.kafka.groups.share_settings import DELIVERY_LIMIT, ISOLATION, LOCK_MS
+from woodpecker.kafka.groups.topic_matching import pattern_matches
 from woodpecker.testing.virtual import on_virtual_time
 
 SUBSCRIPTIONS = {

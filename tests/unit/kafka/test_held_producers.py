@@ -11,9 +11,9 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_back_pressure import next_result, stall_the_bucket
 from tests.unit.server.test_console import _node, _state
 
-from woodpecker.kafka import producer_watch
+from woodpecker.kafka.connection import producer_watch
+from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.server.console.attention import needs_of
-from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.cluster.held_producers import (
     FEW_REQUESTS,

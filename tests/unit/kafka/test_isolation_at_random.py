@@ -12,8 +12,8 @@ from tests.unit.kafka.isolation_kit import a_topic
 from tests.unit.kafka.service_kit import batch
 from tests.unit.kafka.test_fetch import fetch
 
-from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming import standalone
+from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.testing.virtual import on_virtual_time
 
 LAST = b"last"

@@ -11,12 +11,9 @@ import pytest
 import zstandard
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.codec import kafka_compression
-from woodpecker.codec import kafka_records as records
-from woodpecker.codec.kafka_compression import compressing
 from woodpecker.errors import Corrupt, Overloaded, Unavailable
-from woodpecker.kafka import frame_reader
 from woodpecker.kafka.backend.fetcher import BatchFetcher
+from woodpecker.kafka.connection import frame_reader
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
@@ -24,6 +21,9 @@ from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.oversized import OversizedRequest
 from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
+from woodpecker.streaming.codec import kafka_compression
+from woodpecker.streaming.codec import kafka_records as records
+from woodpecker.streaming.codec.kafka_compression import compressing
 from woodpecker.streaming.unpacking import UNREADABLE, unpacked
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -4,10 +4,10 @@ import socket
 
 import pytest
 
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.ports import free_port
 from woodpecker.kafka.server import KafkaServer, Listener, parse_listener
-from woodpecker.runtime.runtime import SystemRuntime
 
 
 async def test_two_servers_that_start_together_do_not_both_get_a_port():

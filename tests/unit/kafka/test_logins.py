@@ -7,8 +7,8 @@ from base64 import b64encode
 
 import pytest
 
-from woodpecker.core import scram
-from woodpecker.core.passes import KEY_BYTES, key_text
+from woodpecker.base.security import scram
+from woodpecker.base.security.passes import KEY_BYTES, key_text
 from woodpecker.kafka.wire.apis import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslHandshakeRequest

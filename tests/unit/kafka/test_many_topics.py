@@ -9,7 +9,7 @@ from woodpecker.kafka.api.configs import SET, TOPIC
 from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
 
-from woodpecker.kafka import request_shares
-from woodpecker.kafka.request_shares import NOTHING, OWN_BYTES
+from woodpecker.kafka.connection import request_shares
+from woodpecker.kafka.connection.request_shares import NOTHING, OWN_BYTES
 from woodpecker.testing.virtual import on_virtual_time
 
 PART, SIZE, CROWD = 4 << 20, 100_000, 10

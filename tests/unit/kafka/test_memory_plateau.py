@@ -19,8 +19,8 @@ from tests.unit.kafka.service_kit import a_store, produce_request, service_on
 from tests.unit.kafka.txn_kit import txn_batch
 
 from woodpecker.kafka.wire import groups_api, records_api, transactions_api
-from woodpecker.metadata.memory import MemoryRecords
-from woodpecker.storage.memory import MemoryBucket
+from woodpecker.log.metadata.memory import MemoryRecords
+from woodpecker.log.storage.memory import MemoryBucket
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import struct
 
-from woodpecker.codec.kafka_compression import crc32c
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.api import membership
 from woodpecker.kafka.api import produce as producing
 from woodpecker.kafka.ports import KafkaRefusal
@@ -16,6 +14,8 @@ from woodpecker.kafka.wire.groups_api import (
     LeavingMember,
 )
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
+from woodpecker.streaming.codec.kafka_compression import crc32c
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.offsets import SEQUENCES
 
 

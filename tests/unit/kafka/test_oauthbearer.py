@@ -7,12 +7,12 @@ import json
 import pytest
 from tests.unit.streaming.oauth_kit import Issuer
 
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER, write_first
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslHandshakeRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
-from woodpecker.runtime.runtime import SystemRuntime
 
 METADATA = MetadataRequest(topics=[])
 

@@ -7,12 +7,12 @@ import ssl
 from contextlib import suppress
 
 import pytest
+from tests.kit.servers.certificates import make_certificates
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.kafka.client import KafkaClient
-from woodpecker.kafka.routing import metadata_request
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.testing.servers.certificates import make_certificates
+from woodpecker.kafka.admin.client import KafkaClient
+from woodpecker.kafka.admin.routing import metadata_request
 
 
 async def test_a_tls_connection_is_closed_when_its_block_ends(tmp_path):

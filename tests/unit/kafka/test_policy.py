@@ -6,14 +6,14 @@ from dataclasses import replace
 import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
-from woodpecker.codec import kafka_records
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.topic_settings import caveats_of, inactive_settings
+from woodpecker.kafka.topics.topic_settings import caveats_of, inactive_settings
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import Compaction, Message
 from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.codec import kafka_records
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.coordinator.changing import Changes

@@ -8,10 +8,10 @@ from collections import deque
 import pytest
 from tests.unit.kafka.service_kit import produce_request
 
-from woodpecker.host.buffer_pool import BufferPool
-from woodpecker.kafka import frame_reader
-from woodpecker.kafka.frame_reader import BUFFER_BYTES, FrameReader
-from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.base.host.buffer_pool import BufferPool
+from woodpecker.kafka.connection import frame_reader
+from woodpecker.kafka.connection.frame_reader import BUFFER_BYTES, FrameReader
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.tables import Malformed
 

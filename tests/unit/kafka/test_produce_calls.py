@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.unit.kafka.service_kit import produce_request
 
-from woodpecker.kafka.frame_reader import FrameReader
-from woodpecker.kafka.produce_calls import KnownEnvelopes
-from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.connection.frame_reader import FrameReader
+from woodpecker.kafka.connection.produce_calls import KnownEnvelopes
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_request, read_response, write_request
 

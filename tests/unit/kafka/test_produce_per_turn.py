@@ -9,10 +9,10 @@ from collections import Counter
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.client.segment_chain import SegmentChain
-from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest
+from woodpecker.log.write.segment_chain import SegmentChain
+from woodpecker.streaming.codec.kafka_compression import crc32c
 from woodpecker.streaming.node import questions
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Sequencer

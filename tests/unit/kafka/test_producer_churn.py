@@ -10,12 +10,12 @@ from tests.unit.streaming.node.kit import P, a_cluster
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition, opened
 from tests.unit.streaming.node.test_metrics import Collector
 
+from woodpecker.base.runtime.work_budget import TURN_WORK, WorkBudget
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.ports import Connection, KafkaRefusal
 from woodpecker.kafka.wire import transaction_admin_api as admin_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.names import Gauge
-from woodpecker.runtime.work_budget import TURN_WORK, WorkBudget
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.batch_meta import Create

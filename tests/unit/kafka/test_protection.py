@@ -3,14 +3,13 @@
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import back_up, read, restored, send
 from tests.unit.kafka.service_kit import TOPIC, a_store, service_on
+from tests.unit.tools.backup.kit import back_up, read, restored, send
 
 import woodpecker as wp
-from woodpecker.kafka.topic_settings import INACTIVE, caveats_of
+from woodpecker.kafka.topics.topic_settings import INACTIVE, caveats_of
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.mirror.core.settings import changes
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.coordinator import policies
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -19,6 +18,7 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.tools.mirror.core.settings import changes
 
 
 async def delete_with_kafka(client, name):

@@ -10,13 +10,13 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, said
 from tests.unit.kafka.test_fetch import request
-from tests.unit.mirror.kit import a_pair
+from tests.unit.tools.mirror.kit import a_pair
 
-from woodpecker.codec.kafka_records import read_head
 from woodpecker.kafka.wire import share_fetch_api
 from woodpecker.kafka.wire.records_api import FetchTopic
-from woodpecker.mirror.samples import _batch_at
+from woodpecker.streaming.codec.kafka_records import read_head
 from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.tools.mirror.samples import _batch_at
 
 RATE, BATCHES = 10_000, 20
 BATCH = batch(bytes(1_000))

@@ -11,8 +11,8 @@ from tests.unit.kafka.test_group_admin import admin_of, join_as_consumer
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import run_model
-from woodpecker.codec.kafka_records import unpack
 from woodpecker.kafka.wire import records_api as api
+from woodpecker.streaming.codec.kafka_records import unpack
 from woodpecker.streaming.node.read import slices
 
 TRIP_MS = 25

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.unit.kafka.service_kit import a_service
 
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.api.produce import RECORD_ERRORS_MAX_COUNT
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.testing.virtual import on_virtual_time
 
 HOUR_MS = 3_600_000

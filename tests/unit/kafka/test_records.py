@@ -8,7 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.codec.kafka_records import (
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.api.refusals import batch_error_of
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
     Record,
     check,
@@ -17,9 +20,6 @@ from woodpecker.codec.kafka_records import (
     read_head,
     unpack,
 )
-from woodpecker.errors import Corrupt
-from woodpecker.kafka.api.refusals import batch_error_of
-from woodpecker.kafka.wire.errors import Error
 
 pytest.importorskip("aiokafka")
 

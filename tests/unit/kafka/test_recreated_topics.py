@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import back_up, restored
-from tests.unit.backup.test_parts import bring_back, serving
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.test_fetch import fetch
+from tests.unit.tools.backup.kit import back_up, restored
+from tests.unit.tools.backup.test_parts import bring_back, serving
 
 from woodpecker.kafka.wire import groups_api, records_api, topics_api
 from woodpecker.kafka.wire.errors import Error

@@ -12,12 +12,12 @@ from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, delete, prog
 from tests.unit.kafka.txn_kit import GROUP, LOG_OF, a_cluster, a_producer
 from tests.unit.streaming.node.queue_kit import ARCHIVING
 
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT, GAP, REJECT, RELEASE, RENEW
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
 from woodpecker.streaming import standalone
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.testing.virtual import on_virtual_time
 
 

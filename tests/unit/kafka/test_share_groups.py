@@ -12,8 +12,8 @@ from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, progress, said
 from tests.unit.kafka.test_permissions import two_users
 
-from woodpecker.kafka import share_settings
 from woodpecker.kafka.api.configs import GROUP, OF_GROUP
+from woodpecker.kafka.groups import share_settings
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire import share_groups_api as api

@@ -8,13 +8,13 @@ from collections import Counter
 import pytest
 from tests.unit.kafka.txn_kit import GROUP, HEAD, a_cluster, a_producer
 
+from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.bench.company.tenants import commit_request
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend import topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import OffsetFetchRequest, OffsetFetchTopic
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.runtime.shared import SharedQuestions
 from woodpecker.streaming.client.connection import calls
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -12,9 +12,9 @@ from tests.unit.kafka.distant_kit import GroupMember, a_distant_service, first_p
 from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.share_kit import Sharer
 
-from woodpecker.kafka import coordinator, dispatch
+from woodpecker.kafka import dispatch
 from woodpecker.kafka.backend.groups import LedGroupLog
-from woodpecker.kafka.groups import consumer
+from woodpecker.kafka.groups import consumer, coordinator
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import HeartbeatRequest, LeaveGroupRequest
 from woodpecker.testing.virtual import on_virtual_time

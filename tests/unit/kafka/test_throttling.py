@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.kafka import connection
+from woodpecker.kafka.connection import connection
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.testing.virtual import on_virtual_time

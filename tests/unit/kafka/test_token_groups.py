@@ -8,8 +8,8 @@ from tests.unit.kafka.service_kit import batch, produce_request
 from tests.unit.streaming.oauth_kit import PEOPLE, PODS, Issuer
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.admin.client import logins_of
 from woodpecker.kafka.api.acls import ANY
-from woodpecker.kafka.client import logins_of
 from woodpecker.kafka.wire.acls_api import DescribeAclsRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest

@@ -7,10 +7,10 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
-from woodpecker.codec import kafka_records
 from woodpecker.kafka.api.configs import TOPIC
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec import kafka_records
 from woodpecker.testing.virtual import on_virtual_time
 
 HOUR_MS = 3_600_000

@@ -11,7 +11,7 @@ from tests.unit.kafka.txn_kit import GROUP, ID, Producer, a_cluster, name_at
 from tests.unit.streaming.node.test_metrics import Collector
 
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.kafka.transaction_admin import TransactionAdmin
+from woodpecker.kafka.admin.transaction_admin import TransactionAdmin
 from woodpecker.kafka.wire import transaction_admin_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.names import Counter, Gauge

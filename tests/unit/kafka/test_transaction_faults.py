@@ -18,7 +18,6 @@ from tests.unit.kafka.txn_kit import (
     state_of,
 )
 
-from woodpecker.app import backup
 from woodpecker.kafka.wire import groups_api, transactions_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
@@ -33,6 +32,7 @@ from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.testing.virtual import VirtualLoop, on_virtual_time
+from woodpecker.tools import backup
 
 UNSTABLE = "UNSTABLE_OFFSET_COMMIT"
 NOTHING = [], [], -1

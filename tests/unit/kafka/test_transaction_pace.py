@@ -10,9 +10,9 @@ from tests.unit.kafka.service_kit import batch, produce_request
 from tests.unit.kafka.test_transaction_writes import commit, in_one_log
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
-from woodpecker.client.writer import pacer_of
-from woodpecker.core.hold import Hold
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.log.rules.hold import Hold
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time
 
 PUT_MS = 60

@@ -9,12 +9,12 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_fetch_memory import fetch_of
 
-from woodpecker.kafka import connection
+from woodpecker.base.runtime.scheduler import ITERATION_US, Kind
 from woodpecker.kafka.api.fetch import READ_US, STEP_BATCHES
-from woodpecker.kafka.produce_calls import OVERHEAD_BYTES
-from woodpecker.kafka.request_costs import BATCH_US, PRODUCED_SHIFT
+from woodpecker.kafka.connection import connection
+from woodpecker.kafka.connection.produce_calls import OVERHEAD_BYTES
+from woodpecker.kafka.connection.request_costs import BATCH_US, PRODUCED_SHIFT
 from woodpecker.kafka.wire.records_api import ProduceRequest
-from woodpecker.runtime.scheduler import ITERATION_US, Kind
 from woodpecker.testing.virtual import on_virtual_time
 
 FLOOD = 900
@@ -73,7 +73,7 @@ async def test_a_connection_that_waits_for_a_quota_is_not_read_beyond_a_short_ba
 
 @on_virtual_time
 async def test_floods_share_the_server_equally_and_in_bounded_steps(monkeypatch):
-    monkeypatch.setattr("woodpecker.runtime.scheduler.BURST_US", 0)
+    monkeypatch.setattr("woodpecker.base.runtime.scheduler.BURST_US", 0)
     async with a_service() as service:
         clients = await producers(service, 10)
         partition = await service.context.partitions.open("t", 0)

@@ -13,16 +13,16 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from tests.kit.servers.certificates import make_certificates
 from tests.unit.kafka.service_kit import API_OF, batch, produce_request
 
-from woodpecker.kafka import connection, tls_stream
-from woodpecker.kafka.connection import KafkaConnection, Shared
-from woodpecker.kafka.tls_stream import Handshakes, TlsStream
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.kafka.connection import connection, tls_stream
+from woodpecker.kafka.connection.connection import KafkaConnection, Shared
+from woodpecker.kafka.connection.tls_stream import Handshakes, TlsStream
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.scheduler import Kind, Scheduler
-from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="it needs Linux's sockets")
 PATIENCE_S = 10

@@ -11,7 +11,6 @@ from crc32c import crc32c
 from tests.unit.kafka.service_kit import Wire, batch, produce_request
 from tests.unit.streaming.node.kit import Site
 
-from woodpecker.codec.kafka_records import CONTROL, TRANSACTIONAL, read_head, unpack
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress
@@ -19,16 +18,17 @@ from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.wire import groups_api, records_api
 from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.metadata.memory import MemoryRecords
-from woodpecker.storage.memory import MemoryBucket
+from woodpecker.log.metadata.memory import MemoryRecords
+from woodpecker.log.storage.memory import MemoryBucket
 from woodpecker.streaming import requests, standalone
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.codec.kafka_records import CONTROL, TRANSACTIONAL, read_head, unpack
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime
 
 LOGS = 4

@@ -142,7 +142,7 @@ def test_without_the_extra_the_error_names_it() -> None:
             "from woodpecker.observability.logging import Event, LoggingObserver\n"
             "LoggingObserver().event(Event.CORRUPT, log='a', where='b')\n"
         ),
-        "import woodpecker.client.retry_budget as it\nit._log.warning('still trying')\n",
+        "import woodpecker.log.read.retry_budget as it\nit._log.warning('still trying')\n",
     ],
     ids=["observer", "driver"],
 )

@@ -7,7 +7,7 @@ import sys
 import pytest
 from tests.processes import clean_env
 
-from woodpecker.host.allocator import (
+from woodpecker.base.host.allocator import (
     M_ARENA_MAX,
     M_MMAP_THRESHOLD,
     M_TRIM_THRESHOLD,
@@ -16,8 +16,8 @@ from woodpecker.host.allocator import (
 
 PROGRAM = """
 import os
-from woodpecker.host.allocator import keep_freed_memory
-from woodpecker.host.machine import page_faults_of
+from woodpecker.base.host.allocator import keep_freed_memory
+from woodpecker.base.host.machine import page_faults_of
 
 keep_freed_memory(8 << 30, {})
 for _ in range(3):

@@ -2,8 +2,8 @@
 
 import asyncio
 
-from woodpecker.host.buffer_pool import IDLE_ROUNDS, BufferPool
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.host.buffer_pool import IDLE_ROUNDS, BufferPool
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server.buffers import keep_buffers
 from woodpecker.server.roles.streaming_pages import _memory_metrics
 from woodpecker.streaming.core.memory import Purpose

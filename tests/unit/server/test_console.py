@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import Load, NodeRecord, NodeState
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import Load, NodeRecord, NodeState
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.attention import mode_needs, needs_of, survival_of
 from woodpecker.server.console.history import KEPT_SAMPLES, Recorder

@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock
 import pytest
 from tests.unit.server.test_named_metrics import a_cluster
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.observability.names import Counter as Count
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import messages, search
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend

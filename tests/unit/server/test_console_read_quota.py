@@ -10,8 +10,8 @@ import pytest
 from tests.unit.streaming.test_colon_names import read, service
 from tests.unit.streaming.test_read_quotas import fill, limit
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import changes, messages
 from woodpecker.server.console.asked import Reading, Resetting
 from woodpecker.server.console.decoding import Decoding

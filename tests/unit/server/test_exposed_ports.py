@@ -8,7 +8,7 @@ import pytest
 
 from woodpecker.cli.cluster.stream_serve import settings_of
 from woodpecker.config import load
-from woodpecker.logstore.metrics import LOGS
+from woodpecker.log.journal.metrics import LOGS
 from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.server.named_metrics import GAUGES
 from woodpecker.server.page_names import metrics_without_names, status_without_names

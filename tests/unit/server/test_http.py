@@ -12,8 +12,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from woodpecker.base.security.credentials import parse_address
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.rpc.credentials import parse_address
 from woodpecker.server import http
 from woodpecker.server.http import HttpServer, Page
 

@@ -14,14 +14,14 @@ from urllib.error import HTTPError
 from urllib.request import Request
 
 import pytest
+from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.host.direct_http import open_directly
-from woodpecker.rpc.credentials import Access, parse_address
-from woodpecker.rpc.tls import client_context
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.security.credentials import Access, parse_address
+from woodpecker.base.security.tls import client_context
 from woodpecker.server import http
 from woodpecker.server.http import HttpServer, Page, Stream
 from woodpecker.server.http_tls import HttpTls
-from woodpecker.testing.servers.certificates import make_certificates
 
 PAGES = {"/fine": lambda _: lambda: Page(body=b"fine\n")}
 PATIENCE_S = 30

@@ -11,10 +11,10 @@ from tests.unit.server.test_logstore_role import ask, settings
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tcp import TcpTransport
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.rpc.tcp import TcpTransport
 from woodpecker.server.roles import journal_guard
 from woodpecker.server.roles.logstore import Service
 from woodpecker.streaming.codec.records import ACCESS, FEATURES

@@ -7,7 +7,7 @@ import threading
 import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.server.child import Word
 from woodpecker.server.roles.journal_child import JournalChild
 

@@ -7,10 +7,10 @@ import logging
 
 import pytest
 
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.server import KafkaServer, Listener
-from woodpecker.rpc.credentials import Access
 from woodpecker.server.roles.streaming_process import StreamingProcess
 from woodpecker.server.roles.streaming_settings import KafkaSettings, ProcessSettings
 from woodpecker.streaming.member import Roles

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from woodpecker.errors import Unavailable
-from woodpecker.metadata import etcd_channels
+from woodpecker.log.metadata import etcd_channels
 from woodpecker.server.roles.member import advertised_host
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS
 

@@ -17,13 +17,13 @@ import pytest
 
 import woodpecker as wp
 from woodpecker.app.store.urls import public_metadata_url, public_store_url
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.config import load
-from woodpecker.core.membership import NodeState
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.logstore import disk_writes
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.node_session import NodeSession
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.journal import disk_writes
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.rules.membership import NodeState
 from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles import journal_child, logstore
 from woodpecker.server.roles.logstore import Service, ServiceSettings, make_settings

@@ -13,7 +13,6 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import woodpecker as wp
-from woodpecker.iceberg.core import reports
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.observability.names import Counter as Count
 from woodpecker.server.console import attention
@@ -38,7 +37,8 @@ from woodpecker.streaming.requests.groups import ListEnds
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.tables.iceberg.core import reports
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 pytestmark = pytest.mark.deep

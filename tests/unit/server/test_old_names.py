@@ -10,8 +10,8 @@ import pytest
 @pytest.mark.parametrize(
     ("module", "names"),
     [
-        ("woodpecker.logstore.service", "Ready Service ServiceSettings make_settings"),
-        ("woodpecker.logstore.http", "HttpServer Look Page parse_address"),
+        ("woodpecker.log.journal.service", "Ready Service ServiceSettings make_settings"),
+        ("woodpecker.log.journal.http", "HttpServer Look Page parse_address"),
         ("woodpecker.app_streaming", "Process ProcessSettings Ready make_settings connect"),
     ],
 )

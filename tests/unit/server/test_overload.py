@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.unit.kafka.service_kit import a_service
 
-from woodpecker.runtime.scheduler import Kind
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles.streaming_pages import _turn_metrics
 from woodpecker.streaming.client.connection.calls import ask_coordinator

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import Unavailable
-from woodpecker.rpc.credentials import Access
 from woodpecker.server.process import Process, ProcessBase
 
 

@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server import pauses
 from woodpecker.server.tally import Tally
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time

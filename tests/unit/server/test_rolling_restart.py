@@ -12,13 +12,13 @@ from functools import partial
 
 import pytest
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.moves import MOVE_MS
@@ -26,7 +26,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 
 pytestmark = pytest.mark.deep
 

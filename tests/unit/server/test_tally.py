@@ -6,7 +6,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from woodpecker.app.client import connect
-from woodpecker.client.writer_metrics import GATHERED_BLOCKS
+from woodpecker.log.write.writer_metrics import GATHERED_BLOCKS
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.prometheus import PREFIX, PrometheusObserver
 from woodpecker.server.tally import Tally

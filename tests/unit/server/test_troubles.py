@@ -10,10 +10,9 @@ import pytest
 from tests.compatibility.golden.samples import NODE
 from tests.unit.streaming.node import kit
 
-from woodpecker.app.repair.log_holds import pause_retention, resume_retention
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.cli.cluster import status, stream_nodes
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.keyring import Keyring
 from woodpecker.server.console import overview
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import PROBLEM
@@ -29,8 +28,9 @@ from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.tools.repair.log_holds import pause_retention, resume_retention
 
 pytestmark = pytest.mark.deep
 

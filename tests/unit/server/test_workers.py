@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from woodpecker.base.host.machine import usable_cores
 from woodpecker.config import SETTINGS
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import usable_cores
 from woodpecker.kafka.server import parse_listener
 from woodpecker.server.exposition import of_workers
 from woodpecker.server.roles import streaming_settings

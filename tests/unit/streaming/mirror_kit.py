@@ -6,9 +6,9 @@ import struct
 
 from crc32c import crc32c
 
-from woodpecker.codec.kafka_compression import compressing
-from woodpecker.codec.kafka_records import HEAD, Record, pack
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.codec.kafka_compression import compressing
+from woodpecker.streaming.codec.kafka_records import HEAD, Record, pack
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import MirrorSource
 from woodpecker.streaming.requests import CreateChannel

@@ -12,9 +12,9 @@ from dataclasses import replace
 import pytest
 from joserfc import jwk, jws
 
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import Unavailable
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.issuer import IssuerSettings
 from woodpecker.streaming.auth.verifier import TokenVerifier

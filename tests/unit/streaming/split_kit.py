@@ -13,6 +13,8 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from tests.combinations.stateful.cluster import without_threads_and_sockets
+from tests.kit.stream_sim.plan import Plan
+from tests.kit.stream_sim.town import Town, serve
 
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -22,8 +24,6 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, ListChannels
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
-from woodpecker.testing.internal.stream_sim.plan import Plan
-from woodpecker.testing.internal.stream_sim.town import Town, serve
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
 

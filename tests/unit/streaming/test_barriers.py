@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
+from tests.kit.kafka_sim.client import Failed
 from tests.unit.streaming.mirror_kit import Copier
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_colon_names import service
@@ -14,13 +15,18 @@ from tests.unit.streaming.test_colon_names import service
 import woodpecker as wp
 from woodpecker.bench.distant.broadcasts import barrier_costs
 from woodpecker.bench.distant.model import run_model
-from woodpecker.codec.kafka_records import BROADCAST_EPOCH, Record, pack, with_producer_epoch
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.wire import records_api
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.broadcast_origin import origin_in
+from woodpecker.streaming.codec.kafka_records import (
+    BROADCAST_EPOCH,
+    Record,
+    pack,
+    with_producer_epoch,
+)
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -29,7 +35,6 @@ from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node import unary_requests
 from woodpecker.streaming.requests import ResumeBroadcast
-from woodpecker.testing.internal.kafka_sim.client import Failed
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -19,7 +19,7 @@ from woodpecker.streaming.coordinator.broadcast_expiry import SWEEP_MS, Broadcas
 from woodpecker.streaming.requests.broadcasts import SendBroadcast
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 SWEEP_S = 2 * SWEEP_MS / 1000

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import back_up, restored
-from tests.unit.backup.test_parts import bring_back, serving
 from tests.unit.streaming.replicas.kit import database, send, served
+from tests.unit.tools.backup.kit import back_up, restored
+from tests.unit.tools.backup.test_parts import bring_back, serving
 
 import woodpecker as wp
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager

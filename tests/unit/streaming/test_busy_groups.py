@@ -13,9 +13,9 @@ from tests.combinations.stateful.reference import Row
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_rebalancing import check_messages, notices, send
 
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.cli.cluster.rebalance import plan_lines
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.cluster.traffic import BATCH_US, LOOKUP_US, RECORD_US
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.node.statuses import Statuses

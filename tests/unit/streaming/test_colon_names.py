@@ -17,7 +17,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, User, Who
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

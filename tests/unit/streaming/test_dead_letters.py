@@ -14,10 +14,10 @@ from tests.unit.streaming.test_colon_names import service as service_with_ann
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.observability.base import SILENT
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.queues import redrive
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.channels.partitioning import partition_of
@@ -25,7 +25,7 @@ from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 DEAD = b"woodpecker.dead."

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 import woodpecker as wp
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Unavailable
-from woodpecker.metadata.memory import MemoryMetadata
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.core.access.events import Event

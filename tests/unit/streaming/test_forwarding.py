@@ -11,6 +11,8 @@ import random
 from dataclasses import replace
 
 import pytest
+from tests.kit.stream_sim.old_clients import OldDialer
+from tests.kit.stream_sim.town import SlotDialer
 from tests.seeds import seeds
 from tests.unit.kafka.acl_kit import acls
 from tests.unit.streaming.node.test_freeing import NOTHING
@@ -27,8 +29,6 @@ from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.txn.participant import closed_number
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
-from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
 pytestmark = pytest.mark.deep
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from woodpecker.bench.freeing import CASES, delay_s, seconds_until_freed
-from woodpecker.codec import keys
-from woodpecker.core.ids import Kind
+from woodpecker.log.formats import keys
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.testing.sim.stores import run_on_stores
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from woodpecker.rpc.keyring import Keyring
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.streaming import ports, requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as

@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.seeds import seeds
-from tests.unit.backup.kit import Address
 from tests.unit.streaming.replicas.kit import Rows, served
 from tests.unit.streaming.replicas.test_key_order import KEYS, by_key, moving
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_growth_order import texts_of
+from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
 from woodpecker.errors import InvalidRequest, Overloaded

@@ -17,10 +17,11 @@ from types import SimpleNamespace
 
 import pytest
 from joserfc import jwk
+from tests.kit.servers.certificates import make_certificates
 from tests.unit.streaming.oauth_kit import PODS, SETTINGS, Issuer, encoded, refusal
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.auth import jose
 from woodpecker.streaming.auth.issuer import DISCOVERY, fetch_keys
 from woodpecker.streaming.auth.issuer_settings import configured
@@ -33,7 +34,6 @@ from woodpecker.streaming.core.access.tokens import (
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.metadata.issuers import IssuerRecords
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

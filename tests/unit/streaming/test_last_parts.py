@@ -2,7 +2,7 @@
 
 import pytest
 
-from woodpecker.codec.kafka_records import STEP_RECORDS, Record, pack
+from woodpecker.streaming.codec.kafka_records import STEP_RECORDS, Record, pack
 from woodpecker.streaming.unpacking import Unpacker
 
 

@@ -6,9 +6,9 @@ import asyncio
 import pickle
 
 import pytest
-from tests.unit.backup.kit import back_up, restored, take
-from tests.unit.backup.test_parts import ARCHIVED_S, bring_back, fill, serving
 from tests.unit.streaming.replicas.kit import database, send, served
+from tests.unit.tools.backup.kit import back_up, restored, take
+from tests.unit.tools.backup.test_parts import ARCHIVED_S, bring_back, fill, serving
 
 import woodpecker as wp
 from woodpecker.cli.channel.records import line_of, message_from_json

@@ -1,4 +1,4 @@
-"""The server's side of reverting a promotion. ``tests/unit/mirror`` has the command's."""
+"""The server's side of reverting a promotion. ``tests/unit/tools/mirror`` has the command's."""
 
 from __future__ import annotations
 

@@ -11,9 +11,9 @@ from tests.unit.streaming.mirror_kit import LEADER_EPOCH, SOURCE, Copier, batch
 from tests.unit.streaming.test_colon_names import read, send, service
 from tests.unit.streaming.test_quotas import limited, seconds_of
 
-from woodpecker.codec import kafka_records
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, InvalidRequest, Unavailable
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.codec import kafka_records
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror.source import SERVERS, TOPIC_ID, source_of

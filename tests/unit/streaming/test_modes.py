@@ -6,19 +6,16 @@ from dataclasses import replace
 from functools import wraps
 
 import pytest
-from tests.unit.backup.kit import back_up, read, send
 from tests.unit.kafka.service_kit import TOPIC, a_service, a_store, batch, service_on
-from tests.unit.mirror.kit import ALL, Pair
+from tests.unit.tools.backup.kit import back_up, read, send
+from tests.unit.tools.mirror.kit import ALL, Pair
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.core.ids import Kind
-from woodpecker.kafka.topic_settings import caveats_of, inactive_settings
+from woodpecker.kafka.topics.topic_settings import caveats_of, inactive_settings
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.mirror.copier import Copier
-from woodpecker.mirror.plan import plan_topics
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.ids import Kind
 from woodpecker.server.memory import pchannels_to_fit
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -34,6 +31,9 @@ from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.stores import Stores
 from woodpecker.testing.sim.world import World
 from woodpecker.testing.virtual import on_virtual_time
+from woodpecker.tools import backup
+from woodpecker.tools.mirror.copier import Copier
+from woodpecker.tools.mirror.plan import plan_topics
 
 
 def simulated(test):

@@ -11,10 +11,10 @@ from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.test_crowds import held
 from tests.unit.kafka.test_fetch import KEY, change_rules
 
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import WoodpeckerError
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.server.console.backend import Backend, View
 from woodpecker.server.console.login import AccessDenied
 from woodpecker.server.console.site import Visit

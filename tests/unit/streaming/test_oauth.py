@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from tests.unit.streaming.oauth_kit import RULES, SETTINGS, Issuer, encoded, forgeries, refusal
 
-from woodpecker.rpc.keyring import Keyring
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, User, Who

@@ -9,11 +9,11 @@ import sys
 import pytest
 from tests.integration.released_kit import released_env
 from tests.processes import output_of
+from tests.unit.blocking.test_blocking_parity import blocking_client
 from tests.unit.streaming.client.test_catching_up import READERS, following
 from tests.unit.streaming.client.test_shared import a_channel, fill
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_forwarding import move
-from tests.unit.test_blocking_parity import blocking_client
 
 import woodpecker as wp
 from woodpecker.streaming.core.position_text import text_of

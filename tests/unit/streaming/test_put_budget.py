@@ -12,7 +12,7 @@ from tests.tiers import first_in_ci
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import member_on, send_steadily
 from woodpecker.bench.distant.model import run_model
-from woodpecker.client.writer import pacer_of
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator

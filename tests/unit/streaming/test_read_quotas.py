@@ -16,8 +16,8 @@ from tests.unit.kafka.test_read_quota import advance
 from tests.unit.streaming.test_colon_names import read, service
 from tests.unit.streaming.test_quotas import seconds_of
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota, Rules

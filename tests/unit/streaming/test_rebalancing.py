@@ -8,14 +8,14 @@ from dataclasses import asdict, replace
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
-from tests.unit.backup.test_live_backup import during
 from tests.unit.streaming.mirror_kit import Copier, batch
 from tests.unit.streaming.split_kit import run_cluster
+from tests.unit.tools.backup.test_live_backup import during
 
 from woodpecker.cli.cluster.rebalance import plan_lines
 from woodpecker.cli.cluster.status import _rebalance_lines
-from woodpecker.client.holds import holding
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
+from woodpecker.log.upkeep.holds import holding
 from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.cluster.rebalancing import rebalance

@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
-from tests.unit.backup.kit import Address, read, send
 from tests.unit.kafka.service_kit import a_store
+from tests.unit.tools.backup.kit import Address, read, send
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone, standalone

@@ -9,24 +9,24 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
-from tests.unit.backup.kit import back_up
-from tests.unit.backup.place_kit import Site, ignore
 from tests.unit.streaming.split_kit import GrowingCluster, run_cluster
+from tests.unit.tools.backup.kit import back_up
+from tests.unit.tools.backup.place_kit import Site, ignore
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.planning import Plan
 from woodpecker.cli.channel.verify import _verify
-from woodpecker.client import retention
-from woodpecker.client.continuation import create_continuation
-from woodpecker.codec import keys
-from woodpecker.core import space
+from woodpecker.log.continuation import create_continuation
+from woodpecker.log.formats import keys
+from woodpecker.log.rules import space
+from woodpecker.log.upkeep import retention
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.splits import layout as splits
 from woodpecker.streaming.core.splits.needs import Needs
 from woodpecker.streaming.metadata.layout import change_layout
 from woodpecker.streaming.node.upkeep import reports
+from woodpecker.tools import backup
+from woodpecker.tools.backup.planning import Plan
 
 pytestmark = pytest.mark.deep
 

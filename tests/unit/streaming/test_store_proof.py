@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.metadata.memory import MemoryMetadata
-from woodpecker.metadata.proofs import ProofDesk
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.log.metadata.memory import MemoryMetadata
+from woodpecker.log.metadata.proofs import ProofDesk
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refused

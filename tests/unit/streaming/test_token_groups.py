@@ -13,7 +13,7 @@ from tests.unit.kafka.acl_kit import acl
 from tests.unit.streaming.oauth_kit import PEOPLE, PODS, RULES, Issuer, refusal
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.auth.issuer_settings import configured
 from woodpecker.streaming.auth.requests import own_name
 from woodpecker.streaming.codec import records as codec

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from woodpecker.rpc.keyring import Keyring
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import users

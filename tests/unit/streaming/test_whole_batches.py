@@ -10,19 +10,19 @@ from types import SimpleNamespace
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
+from tests.kit.stream_sim.old_clients import OldDialer
+from tests.kit.stream_sim.town import SlotDialer
 from tests.unit.streaming.node.kit import VCID, consume, one_node, produce, until
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_forwarding import move
 
 import woodpecker as wp
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.client.read import consumer
 from woodpecker.streaming.client.read.deliveries import BatchConsumption, ChannelDeliveries
 from woodpecker.streaming.node.read import outgoing_batches
 from woodpecker.streaming.node.read.consume_stream import as_foreign
-from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
-from woodpecker.testing.internal.stream_sim.town import SlotDialer
 from woodpecker.testing.virtual import on_virtual_time
 
 ROWS = [b"%1000d" % number for number in range(40)]

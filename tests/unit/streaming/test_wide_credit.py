@@ -8,11 +8,11 @@ from statistics import median
 import pytest
 
 from woodpecker.app.streaming import access_of
+from woodpecker.base.host.memory import WINDOWS
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import OutcomeUnknown
-from woodpecker.host.memory import WINDOWS
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.memory import streaming_within
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.write.in_flight import InFlightWindow
@@ -25,7 +25,7 @@ from woodpecker.streaming.node.write import pressure
 from woodpecker.streaming.node.write.produce_stream import CREDIT_BYTES
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import on_virtual_time
 
 MIB = 1 << 20

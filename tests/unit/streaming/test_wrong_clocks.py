@@ -13,7 +13,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import on_virtual_time
 
 MINUTE_US = 60_000_000

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any
 
 import pytest
+from tests.kit.faults.load import Load, payload, quantiles_ms
 
 import woodpecker as wp
-from woodpecker.testing.internal.faults.load import Load, payload, quantiles_ms
 
 
 async def test_every_append_is_remembered_with_its_seq() -> None:

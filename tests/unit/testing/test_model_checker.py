@@ -6,9 +6,8 @@ import gc
 from collections.abc import Iterable
 
 import pytest
-
-from woodpecker.testing.internal.model import Broken, explore
-from woodpecker.testing.internal.model.__main__ import main
+from tests.kit.model import Broken, explore
+from tests.kit.model.__main__ import main
 
 State = tuple[int, ...]
 

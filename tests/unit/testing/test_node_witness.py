@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from woodpecker.codec.messages import Append, Appended, Fence, Repair, Stored, Voted
-from woodpecker.core.ids import ZERO_DIGEST, Kind, State
-from woodpecker.core.manifest import Ensemble, Member, Segment
-from woodpecker.core.replica import Target
+from woodpecker.log.formats.messages import Append, Appended, Fence, Repair, Stored, Voted
+from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
+from woodpecker.log.rules.manifest import Ensemble, Member, Segment
+from woodpecker.log.rules.replica import Target
 from woodpecker.testing.sim.node_witness import NodeWitness
 
 NODES = ("n1", "n2", "n3")

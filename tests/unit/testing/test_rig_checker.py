@@ -5,9 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-
-from woodpecker.testing.internal.rig.checker import Contents, violations
-from woodpecker.testing.internal.rig.history import (
+from tests.kit.rig.checker import Contents, violations
+from tests.kit.rig.history import (
     TOMBSTONE,
     History,
     Label,
@@ -16,7 +15,7 @@ from woodpecker.testing.internal.rig.history import (
     Sent,
     label_of,
 )
-from woodpecker.testing.internal.rig.plan import JOBS, ORDERS, QUEUE, STATE, SUBSCRIPTION, Plan
+from tests.kit.rig.plan import JOBS, ORDERS, QUEUE, STATE, SUBSCRIPTION, Plan
 
 PLAN = Plan(clients=("kafka", "subscription", "queue", "copies"), partitions=1, is_ordered=True)
 AGAIN = "delivered after it was finished"

@@ -11,15 +11,14 @@ from importlib import import_module
 
 import pytest
 from tests.faults.__main__ import MODULES
+from tests.kit.faults.__main__ import main
+from tests.kit.rig import command
+from tests.kit.rig.cluster import WORK, Cluster
+from tests.kit.rig.load import Load
+from tests.kit.rig.plan import ALL
+from tests.kit.rig.report import Report
+from tests.kit.rig.run import Run
 from tests.seeds import ROOT
-
-from woodpecker.testing.internal.faults.__main__ import main
-from woodpecker.testing.internal.rig import command
-from woodpecker.testing.internal.rig.cluster import WORK, Cluster
-from woodpecker.testing.internal.rig.load import Load
-from woodpecker.testing.internal.rig.plan import ALL
-from woodpecker.testing.internal.rig.report import Report
-from woodpecker.testing.internal.rig.run import Run
 
 
 async def broken(directory, scenario, *, is_heavy=False):
@@ -106,7 +105,7 @@ def test_a_failure_keeps_its_files_and_prints_its_command(tmp_path, monkeypatch,
     words = ["idle", "--directory", str(tmp_path)]
     assert main(words) == 1
     assert any(tmp_path.glob("*/history"))
-    again = f"again: python -m woodpecker.testing.faults {shlex.join(words)} --seed "
+    again = f"again: python -m tests.kit.faults {shlex.join(words)} --seed "
     assert again in capsys.readouterr().out
 
 

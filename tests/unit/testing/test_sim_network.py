@@ -6,10 +6,10 @@ import asyncio
 import contextvars
 
 import pytest
+from tests.kit.conformance.transport import TARGET, Node, agree, append
 
-from woodpecker.codec.messages import Append, Appended, Done, Ping, Tell
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.testing.conformance.transport import TARGET, Node, agree, append
+from woodpecker.log.formats.messages import Append, Appended, Done, Ping, Tell
 from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -5,12 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-
-from woodpecker.streaming.core.splits.layout import Split
-from woodpecker.streaming.core.splits.slots import Cession
-from woodpecker.streaming.core.values import Position
-from woodpecker.testing.internal.stream_sim import rules
-from woodpecker.testing.internal.stream_sim.books import (
+from tests.kit.stream_sim import rules
+from tests.kit.stream_sim.books import (
     Announced,
     Book,
     History,
@@ -23,6 +19,10 @@ from woodpecker.testing.internal.stream_sim.books import (
     View,
     Written,
 )
+
+from woodpecker.streaming.core.splits.layout import Split
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.values import Position
 
 
 def at(seq: int, index: int = 0, low: int = -1) -> Position:

@@ -7,8 +7,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from woodpecker.testing.internal.faults.job import Job
-from woodpecker.testing.internal.faults.workers import Worker, Workers
+from tests.kit.faults.job import Job
+from tests.kit.faults.workers import Worker, Workers
 
 
 class SlowZygote:

@@ -13,15 +13,15 @@ from woodpecker.app.store.directory import (
     SQLITE_FILE,
     refuse_directory_on_windows,
 )
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.reserve import DiskReserve
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.local import LocalObjectStore
-from woodpecker.storage.memory import MemoryObjectStore
-from woodpecker.storage.racing import race_writes
-from woodpecker.storage.url import StoreSettings
+from woodpecker.log.disk.reserve import DiskReserve
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.storage.base import ObjectStore
+from woodpecker.log.storage.local import LocalObjectStore
+from woodpecker.log.storage.memory import MemoryObjectStore
+from woodpecker.log.storage.racing import race_writes
+from woodpecker.log.storage.url import StoreSettings
 
 RACE_TIMEOUT_MS = 6_000
 
@@ -35,7 +35,7 @@ def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bo
         return LocalObjectStore(path / OBJECTS_DIR, runtime, read_only=read_only, reserve=reserve)
     if settings.scheme == "memory":
         return MemoryObjectStore()
-    from woodpecker.storage.cloud import CloudObjectStore
+    from woodpecker.log.storage.cloud import CloudObjectStore
 
     return CloudObjectStore(settings, runtime)
 
@@ -58,6 +58,6 @@ def etcd_store_for(url: str, runtime: Runtime) -> MetadataStore:
         raise InvalidRequest(
             f"metadata={scheme}://: use etcd://host:port,host:port/prefix, or file:///dir for one machine"
         )
-    from woodpecker.metadata.etcd_url import open_etcd
+    from woodpecker.log.metadata.etcd_url import open_etcd
 
     return open_etcd(url, runtime, os.environ)

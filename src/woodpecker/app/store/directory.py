@@ -10,14 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.app.store.marker import METADATA_KEY
-from woodpecker.codec.keys import STORE_MARKER
+from woodpecker.base.host.filesystems import SHARED_FILE_SYSTEMS
+from woodpecker.base.host.permissions import close_to_others, others_can_read
+from woodpecker.base.host.system import refuse_on_windows
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
-from woodpecker.host.headroom import SET_ASIDE_FILE
-from woodpecker.host.permissions import close_to_others, others_can_read
-from woodpecker.host.system import refuse_on_windows
-from woodpecker.storage.local_mount import exists
-from woodpecker.storage.local_records import RECORD_SUFFIX
+from woodpecker.log.disk.headroom import SET_ASIDE_FILE
+from woodpecker.log.formats.keys import STORE_MARKER
+from woodpecker.log.storage.local_mount import exists
+from woodpecker.log.storage.local_records import RECORD_SUFFIX
 
 SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
 RESERVE_FILE = "metadata-reserve"

@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.codec import keys, records
-from woodpecker.codec.records import StoreMarker
+from woodpecker.base.runtime.waves import both
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -20,9 +19,10 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.runtime.waves import both
-from woodpecker.storage.base import ObjectStore
+from woodpecker.log.formats import keys, records
+from woodpecker.log.formats.records import StoreMarker
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.storage.base import ObjectStore
 
 METADATA_KEY = keys.METADATA_MARKER
 TRIES = 5

@@ -1,4 +1,4 @@
-"""Notes in the bucket which metadata is the current one. ``core/pairing.py`` has the rule [C583]."""
+"""Notes in the bucket which metadata is the current one. ``log/rules/pairing.py`` has the rule [C583]."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from contextlib import suppress
 from urllib.parse import unquote
 
 from woodpecker.app.store.directory import OBJECTS_DIR, SQLITE_FILE
-from woodpecker.client.option_notes import BUCKET_S
-from woodpecker.codec import keys, records
-from woodpecker.core.pairing import IN_STORE, Generation, Pairing, is_replaced
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.serials import load_serial, raise_serial
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.creating import ensure_object
+from woodpecker.log.formats import keys, records
+from woodpecker.log.integrity.option_notes import BUCKET_S
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.serials import load_serial, raise_serial
+from woodpecker.log.rules.pairing import IN_STORE, Generation, Pairing, is_replaced
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.storage.base import ObjectStore
+from woodpecker.log.storage.creating import ensure_object
 
 # Clients may reach one set of metadata by several URLs. Further ones displace the oldest.
 MOST_NOTES = 32

@@ -13,17 +13,17 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from pathlib import Path
 
-from woodpecker.codec import keys, records
-from woodpecker.codec.records import StoreMarker
-from woodpecker.core.ids import Kind
-from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.metadata.catalog import Catalog
-from woodpecker.metadata.history import History
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage import creating
-from woodpecker.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
-from woodpecker.storage.creating import ensure_object
+from woodpecker.log.formats import keys, records
+from woodpecker.log.formats.records import StoreMarker
+from woodpecker.log.metadata.catalog import Catalog
+from woodpecker.log.metadata.history import History
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.manifest import Manifest, Segment
+from woodpecker.log.storage import creating
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo, ObjectStore
+from woodpecker.log.storage.creating import ensure_object
 
 
 class Claims:

@@ -1,19 +1,19 @@
 """Keeps the client of a copied store from connecting to the nodes of the original.
 
 A copy of a store contains the records of the original's nodes, which may still be running at those
-addresses. Each process is asked once to prove that it has our store (``core/proofs.py``). While the
+addresses. Each process is asked once to prove that it has our store (``log/rules/proofs.py``). While the
 metadata store is unreachable, nodes that have already done so remain usable.
 """
 
 from __future__ import annotations
 
-from woodpecker.codec import keys
-from woodpecker.codec.messages import Prove, Proven, RefusedReply
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.proofs import is_same_store, is_written
-from woodpecker.rpc.base import Link, Transport
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.formats import keys
+from woodpecker.log.formats.messages import Prove, Proven, RefusedReply
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.proofs import is_same_store, is_written
+from woodpecker.log.rpc.base import Link, Transport
 
 PROOF_TIMEOUT_MS = 10_000
 BEAT_TIMEOUT_MS = 6_000.0  # Nodes that cannot give proofs write a heartbeat every second or two.

@@ -8,11 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote, urlsplit, urlunsplit
 
-from woodpecker.core.text import setting_of
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.local_paths import scheme_of
+from woodpecker.base.text import setting_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.home import expanded
-from woodpecker.host.local_paths import scheme_of
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.storage.url import parse_store_url
 
 _ONE_SLASH = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):/(?!/)")
 _HOST_PORT = r"(?:[\w.-]+|\[[0-9A-Fa-f:]+\]):\d{4,5}"

@@ -31,7 +31,7 @@ from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
 from woodpecker.streaming.transport.memory import DEAD_AFTER_MS, MemoryNetwork, Way
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.sim.loop import Process, SimLoop, simulated_loop
 
 T = TypeVar("T")

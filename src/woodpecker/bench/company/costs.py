@@ -11,13 +11,13 @@ from contextvars import Context
 from dataclasses import dataclass, replace
 from types import CodeType, FrameType, FunctionType, ModuleType
 
+from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.bench.company.cluster import POLL_S, RunningMember, SimulatedCluster, run_simulated
 from woodpecker.bench.company.tenants import PATIENCE_S, Tenant, with_tenants
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.waves import in_pool, together
 from woodpecker.streaming.metadata.access import KNOWN_MS
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork

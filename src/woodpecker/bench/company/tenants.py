@@ -7,16 +7,16 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+from woodpecker.base.security.scram import HASHES, salted, stored_of
 from woodpecker.bench.company.cluster import POLL_S, RunningMember, SimulatedCluster
-from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.core.scram import HASHES, salted, stored_of
 from woodpecker.errors import Unavailable
-from woodpecker.kafka.connection import KafkaConnection
+from woodpecker.kafka.connection.connection import KafkaConnection
 from woodpecker.kafka.wire import groups_api, records_api, session_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.kafka.wire.tables import Part
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.access.grants import Grant, Password, Quota, Right, Rules, User
 
 QUOTA = Quota(bytes_s=1_000_000, channels=10, consumers=10, bytes_kept=1 << 30)

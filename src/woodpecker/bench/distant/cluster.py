@@ -10,11 +10,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.request import ProxyHandler, build_opener
 
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench.distant.server import distant_store
 from woodpecker.bench.distant.steady import PATIENCE_S, wait_until
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, running, serving
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
 
 MEMBERS = 3
 

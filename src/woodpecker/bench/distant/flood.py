@@ -9,15 +9,15 @@ from dataclasses import dataclass
 from itertools import cycle
 from statistics import fmean
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Traffic
 from woodpecker.bench.distant.model import ModelBucket
-from woodpecker.client.log import Log
-from woodpecker.client.writer import LogWriter
-from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 from woodpecker.errors import Fenced, Overloaded
+from woodpecker.log.handle import Log
+from woodpecker.log.rules.window import MOST_WRITING_SLOTS, REQUEST_BYTES
+from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.base import Field, Silent
 from woodpecker.observability.names import Event
-from woodpecker.runtime.tasks import cancel_and_wait
 
 ENTRY_BYTES = 16_384
 SUBMITS_A_TURN = 256

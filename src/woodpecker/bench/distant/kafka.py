@@ -11,18 +11,18 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.bench.figures import Slice
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.connection import KafkaConnection
+from woodpecker.kafka.connection.connection import KafkaConnection
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.groups.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
-from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.oversized import PRODUCE
@@ -33,12 +33,12 @@ from woodpecker.kafka.wire.records_api import (
     ProduceTopic,
 )
 from woodpecker.kafka.wire.tables import Part, decode
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.standalone import NAME, settings_for
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 
 TOPIC, PARTITIONS = "load", 32
 VERSION = APIS[PRODUCE].last

@@ -9,13 +9,13 @@ from functools import partial
 
 from woodpecker.bench.distant.distance import Distance, Traffic
 from woodpecker.bench.distant.model import ModelBucket, run_model
-from woodpecker.core.costs import MONTH_S, price_of
+from woodpecker.log.rules.costs import MONTH_S, price_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 
 NAMES = ("member-1", "member-2", "member-3")
 PAYLOAD = bytes(100)

@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.company.cluster import SimulatedCluster, run_simulated
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import PAYLOAD
 from woodpecker.bench.distant.model import ModelBucket
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.settings import DEFAULTS
 

@@ -16,14 +16,14 @@ from typing import Any, TypeVar
 
 from woodpecker.app.client import connect_through
 from woodpecker.bench.distant.distance import Distance, Traffic
-from woodpecker.client.client import Client
-from woodpecker.codec.lz4 import LIBRARY as LZ4
 from woodpecker.errors import AlreadyExists, Conflict, NotFound
+from woodpecker.log.client import Client
+from woodpecker.log.formats.lz4 import LIBRARY as LZ4
+from woodpecker.log.storage import cloud_stream
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.log.storage.cloud import PAGE_OBJECTS
+from woodpecker.log.storage.names import byte_range, check_key
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.storage import cloud_stream
-from woodpecker.storage.base import Buffer, Feature, ObjectInfo
-from woodpecker.storage.cloud import PAGE_OBJECTS
-from woodpecker.storage.names import byte_range, check_key
 from woodpecker.testing import virtual
 
 T = TypeVar("T")

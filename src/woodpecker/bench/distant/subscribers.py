@@ -6,10 +6,10 @@ import asyncio
 from collections import Counter
 from dataclasses import dataclass
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.members import PAYLOAD, cost_per_month, three_members
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.metadata.features import raise_level

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from woodpecker.base.host.machine import rss_mb
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.bench.distant.kafka import WARM_UP_S, ModelService, produce_request, service_on
 from woodpecker.bench.distant.members import PAYLOAD, three_members
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.bench.pairs import Plan
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import rss_mb
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.settings import DEFAULTS
 
 FULL_SECONDS = 0.8

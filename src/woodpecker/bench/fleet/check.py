@@ -7,19 +7,19 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import closing, suppress
 
+from woodpecker.base.host.machine import now
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.consumer import BATCH, follow
 from woodpecker.bench.fleet.plan import BUSY, STAMP, Site, body_of
 from woodpecker.bench.report import FAILED, Row
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 from woodpecker.kafka.wire.records_api import (
     ListOffsetsPartition,
     ListOffsetsRequest,
     ListOffsetsTopic,
 )
-from woodpecker.runtime.tasks import cancel_and_wait
 
 PATIENCE_S, AGAIN_S = 120.0, 0.1
 LATEST = -1

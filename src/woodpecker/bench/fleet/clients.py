@@ -19,11 +19,11 @@ from math import inf
 from pathlib import Path
 from typing import Protocol
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.consumer import GroupMember
 from woodpecker.bench.fleet.plan import BUSY, EMPTY, IDLE_GROUP_SIZE, STAMP, Job, Progress
 from woodpecker.bench.fleet.producer import Producer
-from woodpecker.host.machine import now
 
 LINGER_S, IDLE_APART_S = 0.005, 0.004
 TLS_BUFFER_BYTES = 32 << 10

@@ -7,6 +7,8 @@ import struct
 from collections import defaultdict
 from collections.abc import Callable
 
+from woodpecker.base.host.machine import now
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet.connection import (
     Address,
@@ -19,11 +21,9 @@ from woodpecker.bench.fleet.connection import (
 from woodpecker.bench.fleet.plan import Progress
 from woodpecker.bench.membership import Membership
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
-from woodpecker.runtime.tasks import cancel_and_wait
 
 # These are the defaults of Kafka's Java client.
 WAIT_MS, PARTITION_BYTES, FETCH_BYTES = 500, 1 << 20, 50 << 20

@@ -10,13 +10,13 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import now
 from woodpecker.bench.fleet import clients
 from woodpecker.bench.fleet.connection import Backoff
 from woodpecker.bench.fleet.consumer import COMMIT_S
 from woodpecker.bench.fleet.plan import STAMP, Job, Progress, body_of
 from woodpecker.bench.fleet.producer import BUFFER, KEY_BYTES
 from woodpecker.errors import Overloaded, WoodpeckerError
-from woodpecker.host.machine import now
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
 from woodpecker.streaming.client.write.producer import Producer

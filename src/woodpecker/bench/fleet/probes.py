@@ -9,13 +9,13 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from math import inf
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.fleet import native
 from woodpecker.bench.fleet.connection import API_VERSIONS, Address, Client, addresses_of, connect
 from woodpecker.bench.fleet.consumer import follow
 from woodpecker.bench.fleet.plan import LIGHT, STAMP, Job, Progress
 from woodpecker.bench.fleet.producer import Producer
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 
 PING_S, LIGHT_S, LIGHT_LIFE_S = 0.02, 0.1, 10.0
 

@@ -20,8 +20,6 @@ from woodpecker.bench.fleet.connection import (
     response_in,
 )
 from woodpecker.bench.fleet.plan import STAMP, Job, Progress, body_of
-from woodpecker.codec.kafka_compression import crc32c
-from woodpecker.codec.kafka_records import MAGIC
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -31,6 +29,8 @@ from woodpecker.kafka.wire.records_api import (
     ProduceTopic,
 )
 from woodpecker.kafka.wire.varints import varint
+from woodpecker.streaming.codec.kafka_compression import crc32c
+from woodpecker.streaming.codec.kafka_records import MAGIC
 
 IN_FLIGHT, BUFFER, BATCH_BYTES = 5, 10_000, 500_000
 KEY_BYTES = 8  # The key is the producer and the sequence, with which the value also begins.

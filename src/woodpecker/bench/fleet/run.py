@@ -12,6 +12,13 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, su
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from woodpecker.base.host.machine import (
+    cpu_seconds_of,
+    now,
+    open_files_limit,
+    raise_open_files_limit,
+)
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.append import Say
 from woodpecker.bench.fleet import figures
 from woodpecker.bench.fleet.check import Comparison, compare
@@ -23,10 +30,8 @@ from woodpecker.bench.lasting import table
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import FAILED, Report, Row
 from woodpecker.bench.target import Target
-from woodpecker.codec.kafka_compression import is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now, open_files_limit, raise_open_files_limit
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.codec.kafka_compression import is_installed
 
 JOIN_S, FLUSH_S, ANSWER_TIMEOUT_S, AGAIN_S = 60.0, 30.0, 120.0, 0.1
 GUEST_CLIENTS = 20  # the most producers, and the most idle consumers

@@ -16,6 +16,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER, as_arguments
+from woodpecker.base.host.machine import cpu_seconds_of, family_of, peak_rss_mb, rss_mb
 from woodpecker.bench.error_codes import check
 from woodpecker.bench.fleet import plan as plans
 from woodpecker.bench.fleet.connection import Client
@@ -27,8 +29,6 @@ from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER, as_arguments
-from woodpecker.host.machine import cpu_seconds_of, family_of, peak_rss_mb, rss_mb
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
 

@@ -14,6 +14,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.distance import Traffic
 from woodpecker.bench.distant.members import three_members
@@ -25,7 +26,6 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 from woodpecker.server.roles.streaming_settings import TEST_VARIABLE
 from woodpecker.streaming.settings import DEFAULTS
 

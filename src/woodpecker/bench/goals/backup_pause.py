@@ -9,7 +9,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from woodpecker.app.backup.index import INDEX, read_index
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.cluster import MEMBERS, distant_cluster
 from woodpecker.bench.distant.steady import SteadyProducer
@@ -18,7 +18,7 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import running
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
+from woodpecker.tools.backup.index import INDEX, read_index
 
 DELAY = Goal(
     "backup of 3 members, PUT 60 ms, added to the longest Kafka acknowledgement", 500, " ms"

@@ -12,6 +12,8 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from woodpecker.app.client import connect
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import cost_per_month, steady_cost
@@ -23,8 +25,6 @@ from woodpecker.bench.keyed.clients import KeyedLoad, keyed_load
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.servers import started
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import now
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS

@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import cpu_seconds_of, now, peak_rss_mb, rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.archiving import RESTING, server_settings
 from woodpecker.bench.goals.table import Found, Goal
@@ -21,7 +22,6 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now, peak_rss_mb, rss_mb
 from woodpecker.streaming.settings import DEFAULTS
 
 TARGET_MIB = 256

@@ -11,6 +11,7 @@ from time import perf_counter
 
 from woodpecker.app import client as stores
 from woodpecker.app.streaming import connect
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.broadcasts import PARTITIONS, barrier_costs
 from woodpecker.bench.distant.cluster import distant_cluster, use_quorum
@@ -19,7 +20,6 @@ from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.processes import running
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.tasks import cancel_and_wait
 
 READ = Goal("`catch_up` in mode `quorum` while its logs are written, p50, beside a write", 2, "x")
 BARRIERS = Goal("barriers from 64 callers to one channel (model)", 40, "/s")

@@ -8,7 +8,7 @@ from woodpecker.bench.append import Say
 from woodpecker.bench.freeing import CASES, delay_s
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules.ids import Kind
 
 TARGET_MINUTES = 15
 # Less than 16 MiB takes longest, because the open segment is not closed for it at once.

@@ -12,6 +12,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import cpu_seconds_of, now, rss_mb
+from woodpecker.base.runtime.waves import together
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.topics import scaled
 from woodpecker.bench.goals.table import Found, Goal
@@ -19,10 +22,7 @@ from woodpecker.bench.group_client import PARTITIONS, GroupClient, patiently
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import HOST, free_port, serving
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import cpu_seconds_of, now, rss_mb
-from woodpecker.kafka.client import KafkaClient
-from woodpecker.runtime.waves import together
+from woodpecker.kafka.admin.client import KafkaClient
 
 CLIENTS, GROUPS = 200, 50_000
 FACTOR = 6  # each load lasts this many times the plan's seconds

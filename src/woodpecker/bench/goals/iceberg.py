@@ -14,6 +14,7 @@ from importlib import import_module
 from pathlib import Path
 
 from woodpecker.app import streaming
+from woodpecker.base.host.machine import now, peak_rss_mb
 from woodpecker.bench import kafka
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, pair_ratio, total
@@ -21,10 +22,9 @@ from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan, in_turn
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.processes import HOST, free_port, running
-from woodpecker.codec.kafka_records import pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now, peak_rss_mb
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
+from woodpecker.streaming.codec.kafka_records import pack
 
 RATE = Goal("The Iceberg sink, JSON from Kafka batches", 0.7)
 MEMORY_MIB = 512
@@ -93,7 +93,9 @@ async def _fill(address: str, volume_bytes: int) -> int:
 
 async def _read(way: str, address: str, topic: str, lake: str) -> None:
     # The time of the imports is left out on both sides, but their memory counts.
-    import_module("woodpecker.iceberg.run" if way == "sink" else "woodpecker.arrow.stream")
+    import_module(
+        "woodpecker.tables.iceberg.run" if way == "sink" else "woodpecker.tables.arrow.stream"
+    )
     catalogs = import_module("pyiceberg.catalog.sql") if way == "sink" else None
     async with streaming.connect(address) as service:
         channel = await service.open_channel(topic)

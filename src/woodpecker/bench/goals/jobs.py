@@ -13,13 +13,13 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import cpu_seconds_of
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, pair_ratio
 from woodpecker.bench.goals.queues import Compared
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan, in_turn
 from woodpecker.bench.queues.crew import Crew, System, redis_systems, woodpecker_system
-from woodpecker.host.machine import cpu_seconds_of
 
 RATE, WORKERS, PREFETCH = 500, 4, 100
 # In multiples of the plan's slice.

@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
+from woodpecker.base.host.machine import cpu_seconds_of, now, raise_open_files_limit
+from woodpecker.base.runtime.waves import together
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import DistantServer, distant_server
 from woodpecker.bench.distant.topics import scaled
@@ -17,11 +19,9 @@ from woodpecker.bench.group_client import SESSION_MS, GroupClient, patiently
 from woodpecker.bench.membership import Membership, must_join
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import make_topic
-from woodpecker.host.machine import cpu_seconds_of, now, raise_open_files_limit
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
-from woodpecker.runtime.waves import together
 
 HALVED, LARGE, PARTITIONS = 400, 2_500, 200
 FORMING_MAX_S, PROBE_S, HEARTBEAT_S = 25.0, 0.02, 3.0

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import now, peak_rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import DistantServer, distant_server
 from woodpecker.bench.distant.topics import scaled, send_to_each, topic_names
@@ -16,7 +17,6 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.processes import TAIL_BYTES, child_environment, killed_at_the_end
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now, peak_rss_mb
 
 RESTART = Goal("from a restart after `kill -9` until each has taken a message", 30, " s")
 REQUESTS = Goal("the requests of that restart", 434, " requests")

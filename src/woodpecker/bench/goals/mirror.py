@@ -18,6 +18,11 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import peak_rss_mb
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import parse_address
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import PUT_MS, distant_server
 from woodpecker.bench.figures import pair_ratio
@@ -27,19 +32,14 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka_server import HEAP, kafka_jars, kafka_server
 from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import running
-from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import peak_rss_mb
+from woodpecker.kafka.admin.routing import Router
 from woodpecker.kafka.api.offsets import LATEST
-from woodpecker.kafka.routing import Router
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic
-from woodpecker.mirror.client_config import ClientConfig
-from woodpecker.mirror.source import Source, require
-from woodpecker.rpc.credentials import parse_address
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.streaming.codec.kafka_records import Record, pack
+from woodpecker.tools.mirror.client_config import ClientConfig
+from woodpecker.tools.mirror.source import Source, require
 
 PARTITIONS = 100
 SPEED = Goal(f"mirror from Kafka, {PARTITIONS} partitions, directory", 1)

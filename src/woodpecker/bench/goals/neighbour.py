@@ -6,6 +6,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import disk_bytes_of
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.kafka import woodpecker_server
@@ -20,7 +21,6 @@ from woodpecker.bench.quiet_topic import (
     median_ms,
     probe_under_load,
 )
-from woodpecker.host.machine import disk_bytes_of
 
 MEGABYTES_S = 10
 QUIET = f"a quiet topic beside {MEGABYTES_S} MB/s, of which a fifth is compacted"

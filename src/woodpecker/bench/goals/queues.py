@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import forget_peak, peak_rss_mb, rss_mb
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, latency_figures, pair_ratio, total
 from woodpecker.bench.goals.table import Found, Goal
@@ -27,7 +28,6 @@ from woodpecker.bench.queues.crew import (
     redis_systems,
     woodpecker_system,
 )
-from woodpecker.host.machine import forget_peak, peak_rss_mb, rss_mb
 
 PEERS = {"Redis": redis_systems, "NATS JetStream": nats_systems}
 BATCH, PACED_RATE = 100, 500

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import disk_bytes_of, now, stolen_seconds
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import latency_figures
 from woodpecker.bench.goals.archiving import WORKING, server_settings
@@ -26,8 +28,6 @@ from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import end_with_parent, running
 from woodpecker.bench.quiet_topic import PARTITIONS, PROBE_RATE, SIZE_BYTES, Producer, probe_topic
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import disk_bytes_of, now, stolen_seconds
 
 QUOTA_MB_S = 20
 BACKLOG_MB = 100  # of each topic, for each of the plan's seconds

@@ -15,6 +15,8 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import cpu_seconds_of
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import distant_store
 from woodpecker.bench.distant.steady import PATIENCE_S, SteadyProducer
@@ -25,8 +27,6 @@ from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import HOST, free_port, running, serving
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import cpu_seconds_of
 
 PAUSE = Goal("rebalance from 1 process to 3, PUT 60 ms, longest Kafka acknowledgement", 4, " s")
 SMALLEST = Goal("afterwards, the smallest share of CPU time", 0.25)

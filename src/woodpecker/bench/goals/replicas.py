@@ -12,6 +12,7 @@ from typing import IO
 
 from woodpecker.app import client as stores
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import peak_rss_mb, rss_mb
 from woodpecker.bench import pairs
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.server import DistantServer, distant_server
@@ -19,7 +20,6 @@ from woodpecker.bench.figures import Slice
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.processes import end_with_parent
 from woodpecker.errors import Corrupt
-from woodpecker.host.machine import peak_rss_mb, rss_mb
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message
 

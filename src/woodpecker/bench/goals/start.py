@@ -11,6 +11,8 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.machine import cpu_seconds_of
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
@@ -22,8 +24,6 @@ from woodpecker.bench.processes import (
     serving,
 )
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.machine import cpu_seconds_of
 
 UP = Goal("`woodpecker up` until its first channel exists, CPU time", None, " ms")
 HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")

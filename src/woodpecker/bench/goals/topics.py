@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.members import PAYLOAD
 from woodpecker.bench.distant.server import DistantServer, distant_server
@@ -17,7 +18,6 @@ from woodpecker.bench.peers.base import NotHere, client_library
 from woodpecker.bench.peers.kafka_server import kafka_server
 from woodpecker.bench.peers.run import cache_directory
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 
 TOPICS, CREATED_AT_ONCE = 1000, 250
 SEND_TARGET_S, LIST_TARGET_MS = 10.0, 300.0

@@ -11,6 +11,9 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from woodpecker.base.host.children import WOODPECKER
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.machine import cpu_seconds_of, now
 from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
@@ -18,9 +21,6 @@ from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.machine import cpu_seconds_of, now
 
 SHARE = Goal("two workers, a flood of one-message requests, the smaller share of CPU time", 0.4)
 

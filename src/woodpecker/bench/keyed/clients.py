@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
+from woodpecker.base.host.machine import cpu_seconds_of, now
 from woodpecker.bench.figures import Slice, latency_figures, total
 from woodpecker.bench.peers.base import find_program
 from woodpecker.bench.peers.kafka import make_topic
@@ -28,7 +29,6 @@ from woodpecker.bench.processes import (
     running,
 )
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now
 
 START_S, DRAIN_S = 90.0, 30.0
 # The client's optimising compiler and parallel collector would take the server's cores.

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.figures import Slice, pair_ratio
 from woodpecker.bench.kafka import scratch_directory, woodpecker_server
 from woodpecker.bench.pairs import Plan, in_turn
 from woodpecker.bench.target import Target
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
 from woodpecker.kafka.wire.topics_api import CreateTopicsRequest, NewTopic

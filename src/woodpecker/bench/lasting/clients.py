@@ -18,13 +18,13 @@ from functools import partial
 from typing import Any, Literal
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import now, raise_open_files_limit
 from woodpecker.bench.group_client import PARTITIONS, GroupClient, patiently
 from woodpecker.bench.lasting.plan import STAMP, Load
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers.base import client_library
 from woodpecker.errors import Overloaded
-from woodpecker.host.machine import now, raise_open_files_limit
-from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.streaming.client.write.producer import Producer
 
 REPORT_S = 0.1

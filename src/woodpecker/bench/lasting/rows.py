@@ -29,7 +29,7 @@ from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter
 
 if TYPE_CHECKING:
-    from woodpecker.client.writer import LogWriter
+    from woodpecker.log.write.writer import LogWriter
     from woodpecker.streaming.client.write.producer import Producer
 
 BATCH_ROWS = 256

@@ -17,6 +17,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.machine import cpu_seconds_of, now
 from woodpecker.bench.append import Say
 from woodpecker.bench.lasting import samples as judged
 from woodpecker.bench.lasting import table
@@ -29,7 +30,6 @@ from woodpecker.bench.processes import running
 from woodpecker.bench.report import FAILED, Report, Row
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import cpu_seconds_of, now
 
 LEAST_ROWS, MOST_ROWS, ROW_S = 6, 180, 10
 SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.

@@ -14,15 +14,9 @@ from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from woodpecker.bench.lasting.plan import LastingPlan
-from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
-from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import HOST, TRY_S, free_port, kill, running, serving
-from woodpecker.bench.target import Target, open_target
-from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER, as_arguments
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.machine import (
+from woodpecker.base.host.children import WOODPECKER, as_arguments
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.machine import (
     cpu_seconds_of,
     disk_bytes_of,
     family_of,
@@ -31,8 +25,14 @@ from woodpecker.host.machine import (
     peak_rss_mb,
     rss_mb,
 )
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.bench.lasting.plan import LastingPlan
+from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
+from woodpecker.bench.peers.run import cache_directory
+from woodpecker.bench.processes import HOST, TRY_S, free_port, kill, running, serving
+from woodpecker.bench.target import Target, open_target
+from woodpecker.errors import Unavailable
+from woodpecker.log.storage.cloud import CloudObjectStore
 
 MEMBERS, ASK_TIMEOUT_S = 3, 60.0
 SETTINGS = "WOODPECKER_TEST_SETTINGS"

@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from woodpecker.base.host.locks import try_lock
 from woodpecker.bench.peers.base import NotHere, find_program
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, killed_at_the_end, serving
-from woodpecker.host.locks import try_lock
 
 VERSION = "4.1.2"
 ARTIFACTS = ("kafka_2.13", "kafka-tools")

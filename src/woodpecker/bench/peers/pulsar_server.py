@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from woodpecker.base.host.direct_http import open_directly
 from woodpecker.bench.peers.base import NotHere, find_program
 from woodpecker.bench.peers.kafka_server import HEAP, maven_jars
 from woodpecker.bench.processes import HOST, START_TIMEOUT_S, TRY_S, free_port, serving
-from woodpecker.host.direct_http import open_directly
 
 VERSION = "4.2.4"
 # Netty and BookKeeper reach into these packages of the JDK.

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from woodpecker.base.host.machine import cpu_seconds_of
 from woodpecker.bench import loads
 from woodpecker.bench.append import Limits, Say, limits_of, size_text
 from woodpecker.bench.figures import Slice, rate_figures
@@ -19,7 +20,6 @@ from woodpecker.bench.peers.base import NotHere, Peer, PeerPlace, Starter
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import cpu_seconds_of
 
 PEERS: Mapping[str, Starter] = {
     "nats": nats.started,

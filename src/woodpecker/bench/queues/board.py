@@ -7,7 +7,7 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-from woodpecker.host.machine import now
+from woodpecker.base.host.machine import now
 
 WORKERS = 10
 MOST_TIMED = 1 << 16

@@ -15,11 +15,11 @@ from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
 
+from woodpecker.base.host.machine import now
 from woodpecker.bench.payloads import make_pool
 from woodpecker.bench.queues.base import Queue, Send
 from woodpecker.bench.queues.board import MOST_TIMED, STAMP, Board, WorkerProgress
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
 
 JOB_BYTES = 256
 SEND_BATCH, MOST_BATCHES = 100, 30

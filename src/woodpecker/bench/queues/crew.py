@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from woodpecker.base.host.children import WOODPECKER
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.peers import nats, redis
 from woodpecker.bench.peers.base import NotHere, PeerPlace, client_library
@@ -19,7 +20,6 @@ from woodpecker.bench.processes import HOST, free_port, running, serving
 from woodpecker.bench.queues.board import Board
 from woodpecker.bench.queues.nats import BATCHES_FROM
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import WOODPECKER
 
 PATIENCE_S = 300.0
 HOW_TO_GET_NATS = "install nats-server 2.12 or newer, see nats.io/download"

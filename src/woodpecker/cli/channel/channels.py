@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.local_paths import read_small
+from woodpecker.base.text import decode_text, lines_of_text, one_line
 from woodpecker.cli.channel import policy
 from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
@@ -25,9 +27,7 @@ from woodpecker.cli.common.output import (
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
-from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.host.local_paths import read_small
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel as ClientChannel
@@ -269,7 +269,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     session: Session = ctx.obj
 
     async def work(admin: AdminClient) -> dict[str, Any]:
-        from woodpecker.kafka.topic_settings import caveats_of
+        from woodpecker.kafka.topics.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
         from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of

@@ -16,8 +16,8 @@ from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.schemas.registry import SchemaRegistry
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.tables.schemas.registry import SchemaRegistry
 
 STARTS = "earliest, latest, a seq, seq.index, a time, an age such as 1h, or tick:T"
 Start = Annotated[
@@ -169,7 +169,7 @@ def registry_of(session: Session, url: str | None, *, decode: bool) -> SchemaReg
     """The setting alone decodes nothing, because scripts that copy messages need their bytes."""
     if url is None and not decode:
         return None
-    from woodpecker.schemas.registry import configured
+    from woodpecker.tables.schemas.registry import configured
 
     registry = configured(session.with_flags({"schema_registry": url}).config.text)
     if registry is None:

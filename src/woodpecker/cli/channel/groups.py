@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, TopicPartition
+    from woodpecker.kafka.admin.group_admin import GroupAdmin, GroupFacts, TopicPartition
 
 T = TypeVar("T")
 
@@ -155,7 +155,7 @@ def delete(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> None:
 def _with_admin(
     session: Session, kafka: str | None, work: Callable[[GroupAdmin], Awaitable[T]]
 ) -> T:
-    from woodpecker.kafka.group_admin import GroupAdmin
+    from woodpecker.kafka.admin.group_admin import GroupAdmin
 
     return with_kafka_admin(session, kafka, GroupAdmin, work)
 

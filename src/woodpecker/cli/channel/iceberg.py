@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.base.text import one_line
 from woodpecker.cli.channel import iceberg_many as many
 from woodpecker.cli.channel.consume import Decode, Registry, registry_of
 from woodpecker.cli.channel.iceberg_many import PLACEHOLDER
@@ -25,18 +28,15 @@ from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.cli.common.table_flags import PayloadAs
 from woodpecker.cli.common.table_output import fields_of
 from woodpecker.cli.common.times import amount
-from woodpecker.core.text import one_line
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
-from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
-from woodpecker.iceberg.core import gaps, reports
-from woodpecker.iceberg.core.names import table_of
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.waves import in_pool
+from woodpecker.tables.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
+from woodpecker.tables.iceberg.core import gaps, reports
+from woodpecker.tables.iceberg.core.names import table_of
 
 if TYPE_CHECKING:
-    from woodpecker.mirror.core.rules import Selection
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.tools.mirror.core.rules import Selection
 
 CHANNELS_AT_ONCE = 16
 _DURATION = amount("_s", 0, whole=False)
@@ -203,7 +203,7 @@ async def _copy_many(
     options: dict[str, Any],
     client: StreamingClient,
 ) -> None:
-    from woodpecker.iceberg.run import check_arguments, shared_catalog
+    from woodpecker.tables.iceberg.run import check_arguments, shared_catalog
 
     allowed = list(map(gaps.parse, allow))
     for kind, named in allowed:

@@ -7,16 +7,16 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.cli.common.exits import in_shell_words
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
-from woodpecker.iceberg import TableGone
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.tables.iceberg import TableGone
 
 if TYPE_CHECKING:
-    from woodpecker.mirror.core.rules import Selection
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.tools.mirror.core.rules import Selection
 
 PLACEHOLDER = "{channel}"
 LIST_EVERY_S = 10.0

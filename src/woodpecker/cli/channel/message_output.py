@@ -11,6 +11,9 @@ from datetime import datetime
 from typing import Any, BinaryIO
 
 from woodpecker.app.positions import ParsedPosition, end_of, start_of
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
@@ -19,18 +22,15 @@ from woodpecker.cli.common.table_output import arguments_of, write_table
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.schemas.avro_types import RECORD_NAME
-from woodpecker.schemas.decoder import Decoder, Undecodable
-from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.streaming.client.channel import Channel, consume_parts, consume_until
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.queues.opening import SharedOptions
 from woodpecker.streaming.client.read.places import parse_stop
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.tables.schemas.avro_types import RECORD_NAME
+from woodpecker.tables.schemas.decoder import Decoder, Undecodable
+from woodpecker.tables.schemas.registry import SchemaRegistry
 
 PATIENCE_MS = 2_000.0
 ADVICE = "see `woodpecker transaction list`"

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from woodpecker.base.amounts import seconds_in
 from woodpecker.cli.channel.mirror_options import (
     PATTERNS,
     Allowed,
@@ -19,9 +20,8 @@ from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.core.amounts import seconds_in
 from woodpecker.errors import InvalidRequest
-from woodpecker.mirror.core.findings import GAPS, OF_DRY_RUN, OF_PROMOTION, allowed_keys
+from woodpecker.tools.mirror.core.findings import GAPS, OF_DRY_RUN, OF_PROMOTION, allowed_keys
 
 Force = Annotated[
     bool, typer.Option("--force", help="Do not ask the source. Whatever was not copied is lost.")
@@ -194,7 +194,7 @@ def promote(
     """
     from woodpecker.cli.channel.mirror_check import CheckOptions
     from woodpecker.cli.channel.mirror_promote import promote_topics
-    from woodpecker.mirror.survey import WATCH_MS
+    from woodpecker.tools.mirror.survey import WATCH_MS
 
     session: Session = ctx.obj
     session.writable()

@@ -7,12 +7,12 @@ from collections.abc import Collection, Iterable
 from dataclasses import asdict
 from pathlib import Path
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.mirror.core.findings import FINAL, GAPS, STOPPED
-from woodpecker.mirror.core.readiness import Verdict
-from woodpecker.mirror.core.rules import Selection
+from woodpecker.tools.mirror.core.findings import FINAL, GAPS, STOPPED
+from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.core.rules import Selection
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from woodpecker.mirror.core.rules import Selection
+from woodpecker.tools.mirror.core.rules import Selection
 
 PATTERNS = "Names or patterns such as 'orders*'."
 ConfigFile = Annotated[

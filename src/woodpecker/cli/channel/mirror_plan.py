@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.channel.mirror_check import as_json, joined, print_verdict
 from woodpecker.cli.channel.mirror_source import open_acls, open_link
 from woodpecker.cli.common.output import counted, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.mirror.client_config import ClientConfig
-from woodpecker.mirror.core.acls import ChosenAcls
-from woodpecker.mirror.core.facts import Stage
-from woodpecker.mirror.core.findings import NO_ACLS, WARNINGS
-from woodpecker.mirror.core.readiness import Verdict, check
-from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.plan import PlannedTopic, no_match, planned_topics, scope_of
-from woodpecker.mirror.survey import survey
 from woodpecker.streaming.client.cluster.admin import AdminClient
+from woodpecker.tools.mirror.client_config import ClientConfig
+from woodpecker.tools.mirror.core.acls import ChosenAcls
+from woodpecker.tools.mirror.core.facts import Stage
+from woodpecker.tools.mirror.core.findings import NO_ACLS, WARNINGS
+from woodpecker.tools.mirror.core.readiness import Verdict, check
+from woodpecker.tools.mirror.core.rules import Selection
+from woodpecker.tools.mirror.plan import PlannedTopic, no_match, planned_topics, scope_of
+from woodpecker.tools.mirror.survey import survey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

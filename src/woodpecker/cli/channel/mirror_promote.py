@@ -9,12 +9,12 @@ from woodpecker.cli.channel.mirror_source import find_source, open_acls, open_li
 from woodpecker.cli.common.output import counted, print_json, warn
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
-from woodpecker.mirror import promotion
-from woodpecker.mirror.core.readiness import Verdict
-from woodpecker.mirror.promotion import Promoted
-from woodpecker.mirror.status import mirrored_topics
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.requests import Channel
+from woodpecker.tools.mirror import promotion
+from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.promotion import Promoted
+from woodpecker.tools.mirror.status import mirrored_topics
 
 # Nothing records a revert of groups alone, so every forced promotion says this.
 NO_OFFSETS = (

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.channel.mirror_options import (
     PATTERNS,
     Allowed,
@@ -19,18 +20,17 @@ from woodpecker.cli.common.kafka_session import Brokers, way_to_kafka
 from woodpecker.cli.common.output import counted, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.core.text import one_line
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
-from woodpecker.mirror.core.findings import OF_REVERT, allowed_keys
+from woodpecker.tools.mirror.core.findings import OF_REVERT, allowed_keys
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.admin import Address
-    from woodpecker.kafka.client import KafkaClient
-    from woodpecker.mirror.core.revert import Plan
-    from woodpecker.mirror.source import Source
-    from woodpecker.runtime.runtime import Runtime
+    from woodpecker.base.runtime.runtime import Runtime
+    from woodpecker.kafka.admin.client import KafkaClient
+    from woodpecker.kafka.admin.cluster import Address
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import Channel
+    from woodpecker.tools.mirror.core.revert import Plan
+    from woodpecker.tools.mirror.source import Source
 
 DONE = {
     "revert": "is a read-only mirror: start `woodpecker mirror run` unless it still runs",
@@ -77,7 +77,7 @@ def revert(
     This works until something is written here. Only --return-offsets writes to the source.
     """
     from woodpecker.cli.channel.mirror_source import find_source, open_link
-    from woodpecker.mirror.revert import Revert, copied_topics
+    from woodpecker.tools.mirror.revert import Revert, copied_topics
 
     session: Session = ctx.obj
     if not dry_run:
@@ -110,7 +110,7 @@ def revert(
 
 
 def _stored_source(topics: list[Channel], typed: str | None) -> str:
-    from woodpecker.mirror.revert import known_source
+    from woodpecker.tools.mirror.revert import known_source
 
     found = sorted({known.servers for one in topics if (known := known_source(one))})
     if len(found) > 1 and not typed:
@@ -123,9 +123,9 @@ def _stored_source(topics: list[Channel], typed: str | None) -> str:
 async def _open_here(
     stack: AsyncExitStack, session: Session, kafka: str | None, runtime: Runtime
 ) -> Source:
-    from woodpecker.kafka.client import connect
-    from woodpecker.kafka.routing import Router
-    from woodpecker.mirror.source import Source
+    from woodpecker.kafka.admin.client import connect
+    from woodpecker.kafka.admin.routing import Router
+    from woodpecker.tools.mirror.source import Source
 
     brokers, tls, logins = await way_to_kafka(session, kafka)
 
@@ -140,7 +140,7 @@ async def _open_here(
 
 def _print(session: Session, plan: Plan, allowed: frozenset[str], *, is_done: bool) -> None:
     from woodpecker.cli.channel.mirror_check import as_json, joined, print_verdict
-    from woodpecker.mirror.core.revert import RETURN
+    from woodpecker.tools.mirror.core.revert import RETURN
 
     verdict = joined([plan.verdict], allowed)
     if session.is_json:

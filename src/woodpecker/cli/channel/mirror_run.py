@@ -7,17 +7,21 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
 from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.mirror.acls import AclCopier
-from woodpecker.mirror.client_config import ClientConfig
-from woodpecker.mirror.copier import Copier, Progress
-from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.link import AT_ONCE, Link, contained
-from woodpecker.mirror.plan import (
+from woodpecker.streaming.client.cluster.admin import AdminClient
+from woodpecker.tools.mirror.acls import AclCopier
+from woodpecker.tools.mirror.client_config import ClientConfig
+from woodpecker.tools.mirror.copier import Copier, Progress
+from woodpecker.tools.mirror.core.rules import Selection
+from woodpecker.tools.mirror.link import AT_ONCE, Link, contained
+from woodpecker.tools.mirror.plan import (
     CREATE,
     PROMOTED,
     REFUSE,
@@ -25,10 +29,6 @@ from woodpecker.mirror.plan import (
     no_match,
     plan_topics,
 )
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.client.cluster.admin import AdminClient
 
 FIRST_PROGRESS_MS, PROGRESS_MS = 1_000, 5_000
 

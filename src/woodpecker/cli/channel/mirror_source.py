@@ -14,20 +14,20 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from woodpecker.app.streaming import access_of
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import parse_address
 from woodpecker.cli.common.kafka_session import way_to_kafka
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session
 from woodpecker.config import state_directory
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.kafka.client import connect
-from woodpecker.kafka.routing import Router
-from woodpecker.mirror.acls import AclCopier
-from woodpecker.mirror.client_config import ClientConfig, load_client_config
-from woodpecker.mirror.link import Link
-from woodpecker.mirror.source import Source
-from woodpecker.rpc.credentials import parse_address
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.kafka.admin.client import connect
+from woodpecker.kafka.admin.routing import Router
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.tools.mirror.acls import AclCopier
+from woodpecker.tools.mirror.client_config import ClientConfig, load_client_config
+from woodpecker.tools.mirror.link import Link
+from woodpecker.tools.mirror.source import Source
 
 
 def find_source(typed: str | None, file: Path | None, stored: str = "") -> tuple[str, ClientConfig]:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from dataclasses import field
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.text import one_line
 from woodpecker.cli.channel.mirror_check import CheckOptions, as_json, joined, print_verdict
 from woodpecker.cli.channel.mirror_source import find_source, open_acls, open_link
 from woodpecker.cli.common.output import counted, print_json, print_table, time_text
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.core.text import one_line
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.mirror.core.readiness import Verdict
-from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.status import (
+from woodpecker.streaming.client.cluster.admin import AdminClient
+from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.core.rules import Selection
+from woodpecker.tools.mirror.status import (
     STOPPED,
     GroupStatus,
     TopicStatus,
@@ -22,9 +24,7 @@ from woodpecker.mirror.status import (
     status_of,
     status_without_source,
 )
-from woodpecker.mirror.survey import Scope
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.client.cluster.admin import AdminClient
+from woodpecker.tools.mirror.survey import Scope
 
 
 @dataclass(slots=True)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Literal
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.waves import in_pool
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel

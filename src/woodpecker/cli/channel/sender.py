@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import Lines
 from woodpecker.cli.common.documents import Document, Documents, documents_in
@@ -15,9 +16,8 @@ from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import MessageFormat
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.sources import Source
-from woodpecker.client.entry import Entry
 from woodpecker.errors import Overloaded, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.entry import Entry
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.write.producer import Producer, Transaction

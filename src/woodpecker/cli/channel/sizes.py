@@ -8,12 +8,12 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.cli.channel.offset_counts import count_offsets
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin, with_streaming
 from woodpecker.errors import NotFound
-from woodpecker.runtime.waves import in_waves
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.client import StreamingClient

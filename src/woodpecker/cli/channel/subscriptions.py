@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.channel.channels import ChannelName
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.cli.common.times import amount
-from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel

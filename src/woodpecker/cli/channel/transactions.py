@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers, with_kafka_admin
 from woodpecker.cli.common.output import print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.transaction_admin import TransactionAdmin, TransactionFacts
+    from woodpecker.kafka.admin.transaction_admin import TransactionAdmin, TransactionFacts
 
 T = TypeVar("T")
 
@@ -98,7 +98,7 @@ def abort(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> No
 def _with_admin(
     session: Session, kafka: str | None, work: Callable[[TransactionAdmin], Awaitable[T]]
 ) -> T:
-    from woodpecker.kafka.transaction_admin import TransactionAdmin
+    from woodpecker.kafka.admin.transaction_admin import TransactionAdmin
 
     return with_kafka_admin(session, kafka, TransactionAdmin, work)
 

@@ -81,8 +81,8 @@ def trim(
 
 def _print_advice(name: str, behind: tuple[str, ...], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
-    from woodpecker.iceberg.core.names import table_of
     from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
+    from woodpecker.tables.iceberg.core.names import table_of
 
     stopped = []
     for cursor in behind:

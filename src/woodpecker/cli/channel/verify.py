@@ -13,7 +13,7 @@ from woodpecker.cli.common.session import Session, needing_the_store
 from woodpecker.errors import Corrupt, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.core.records import VchannelRecord
     from woodpecker.streaming.core.splits.layout import LayoutRecord
     from woodpecker.streaming.metadata.store import StreamRecords

@@ -15,7 +15,7 @@ from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.streaming.core.cluster.node_state import node_state
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
@@ -67,7 +67,7 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
 
 def _with_journals(session: Session, state: ClusterState) -> ClusterState:
     """Add what a coordinator leaves out at the feature level of 0.2.0, from the store if possible."""
-    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.cluster.draining import is_leaving, with_journals
 
     async def work(client: Client) -> ClusterState:

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.app.times import HINT, moment_of
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.output import print_json, time_text, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
 from woodpecker.errors import (
     Conflict,
     Fenced,
@@ -30,7 +30,7 @@ from woodpecker.errors import (
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.core.access.events import Event
 
 LIST_MS = 15_000.0  # between searches for the logs of new members
@@ -141,7 +141,7 @@ async def _new_events(
     """Follow each log, because reading them all again and again would be expensive on a bucket."""
     import asyncio
 
-    from woodpecker.runtime.tasks import cancel_and_wait
+    from woodpecker.base.runtime.tasks import cancel_and_wait
     from woodpecker.streaming.auth.audit import PREFIX
 
     runtime, followers = client.environment.runtime, dict[str, asyncio.Task[None]]()
@@ -181,7 +181,7 @@ async def is_audited(session: Session, client: Client) -> bool:
 
 async def note(client: Client, what: str) -> None:
     """Who runs this command has done that."""
-    from woodpecker.runtime.retry import with_retries
+    from woodpecker.base.runtime.retry import with_retries
     from woodpecker.streaming.auth.audit import open_audit_log
     from woodpecker.streaming.core.access.events import Event, written
 

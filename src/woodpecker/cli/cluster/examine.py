@@ -9,9 +9,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.app.client import open_objects
-from woodpecker.app.repair.finding import check_all
 from woodpecker.app.store.directory import refuse_directory_on_windows
 from woodpecker.app.store.urls import as_url
+from woodpecker.base.host.filesystems import is_local
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.permissions import others_can_read
+from woodpecker.base.runtime.file_pool import run_limited
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import SCHEME, nodes_of
 from woodpecker.cli.cluster import status, stream_nodes
 from woodpecker.cli.cluster.probes import (
     Findings,
@@ -24,17 +29,12 @@ from woodpecker.cli.cluster.probes import (
 )
 from woodpecker.cli.common.output import counted
 from woodpecker.cli.common.session import Session
-from woodpecker.client.client import Client
-from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.host.filesystems import is_local
-from woodpecker.host.home import expanded
-from woodpecker.host.permissions import others_can_read
-from woodpecker.rpc.credentials import SCHEME, nodes_of
-from woodpecker.runtime.file_pool import run_limited
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.client import Client
+from woodpecker.log.formats.keys import METADATA_MARKER
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.streaming.metadata.stamps import stamps_of
+from woodpecker.tools.repair.finding import check_all
 
 NODE_TIMEOUT_MS = 3_000
 SERVICE_TIMEOUT_S = 15
@@ -148,7 +148,7 @@ async def _examine_objects(
 
 async def _examine_nodes(session: Session, found: Findings) -> None:
     """Does each of the nodes that were named answer? One that does is enough to go on."""
-    from woodpecker.rpc.tcp import TcpTransport
+    from woodpecker.log.rpc.tcp import TcpTransport
 
     runtime = SystemRuntime()
     transport = TcpTransport(runtime, session.access)
@@ -212,7 +212,7 @@ async def _examine_etcd(session: Session, found: Findings) -> None:
     metadata = session.config.text("metadata")
     if metadata is None or not metadata.startswith("etcd://"):
         return
-    from woodpecker.metadata.etcd_url import lets_anybody_in, open_etcd
+    from woodpecker.log.metadata.etcd_url import lets_anybody_in, open_etcd
 
     etcd = open_etcd(metadata, SystemRuntime(), os.environ)
     try:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from woodpecker.core.membership import NodeState
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.log.rules.membership import NodeState
 
 if TYPE_CHECKING:
     from woodpecker.app.cluster import Cluster
-    from woodpecker.core.membership import NodeRecord
+    from woodpecker.log.rules.membership import NodeRecord
 
 ROLE = "logstore"
 ANSWER_TIMEOUT_MS = 2_000
@@ -61,7 +61,7 @@ async def status(record: NodeRecord, cluster: Cluster) -> dict[str, Any] | None:
     """What the node says of itself; None: it does not answer."""
     import msgspec
 
-    from woodpecker.codec.messages import GetStatus, Status
+    from woodpecker.log.formats.messages import GetStatus, Status
 
     try:
         link = await cluster.transport.connect(record.address, timeout_ms=ANSWER_TIMEOUT_MS)

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.system import require_linux
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
-from woodpecker.host.system import require_linux
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.logstore import Ready, ServiceSettings

@@ -17,11 +17,11 @@ from woodpecker.cli.cluster.snapshot import Cluster, look, manifests_of, take
 from woodpecker.cli.cluster.status import log_parts, promise_of
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules.ids import Kind
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import PchannelRecord
 

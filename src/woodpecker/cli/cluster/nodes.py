@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import (
@@ -22,17 +23,16 @@ from woodpecker.cli.common.output import (
     warn,
 )
 from woodpecker.cli.common.session import Session
-from woodpecker.core.durability import COPIES
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import NodeState
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.durability import COPIES
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import NodeState
 
 if TYPE_CHECKING:
     from woodpecker.app.cluster import Cluster
-    from woodpecker.client.client import Client
-    from woodpecker.core.membership import NodeRecord
-    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.log.client import Client
+    from woodpecker.log.metadata.node_records import NodeRecords
+    from woodpecker.log.rules.membership import NodeRecord
 
 T = TypeVar("T")
 
@@ -266,7 +266,7 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
 
     The command fails while the node is running.
     """
-    from woodpecker.client.noting import try_to_note_journals
+    from woodpecker.log.integrity.noting import try_to_note_journals
 
     session: Session = ctx.obj
 
@@ -304,7 +304,7 @@ def _with_nodes(
 ) -> T:
     async def main(client: Client) -> T:
         from woodpecker.app.client import cluster_of
-        from woodpecker.metadata.node_records import NodeRecords
+        from woodpecker.log.metadata.node_records import NodeRecords
 
         env = client.environment
         records = NodeRecords(env.catalog.store, env.runtime)
@@ -354,7 +354,7 @@ async def _watch_drain(records: NodeRecords, node: str) -> NodeRecord:
 
     Raises: Unavailable: the node does not live, so that nothing will change.
     """
-    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.base.runtime.runtime import SystemRuntime
 
     runtime = SystemRuntime()
     shown, version, changed_ms = "", "", runtime.monotonic_ms()

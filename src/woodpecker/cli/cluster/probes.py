@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.app.store.adapters import race_bucket
-from woodpecker.core.store_errors import FeatureMissing
+from woodpecker.base.host.filesystems import file_system_of, is_local, why_unsafe
+from woodpecker.base.host.syncs import sync_file
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.host.filesystems import file_system_of, is_local, why_unsafe
-from woodpecker.host.syncs import sync_file
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.base import Feature, ObjectStore
-from woodpecker.storage.creating import ensure_object
-from woodpecker.storage.probing import DeleteRefused
-from woodpecker.storage.url import StoreSettings
+from woodpecker.log.rules.store_errors import FeatureMissing
+from woodpecker.log.storage.base import Feature, ObjectStore
+from woodpecker.log.storage.creating import ensure_object
+from woodpecker.log.storage.probing import DeleteRefused
+from woodpecker.log.storage.url import StoreSettings
 
 SMALL_BYTES, BIG_BYTES, BIG_COUNT = 4 << 10, 8 << 20, 4
 SYNCS, REQUESTS = 200, 30

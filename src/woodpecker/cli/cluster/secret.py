@@ -16,7 +16,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.errors import NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
 
 
 def add_to(cluster: typer.Typer) -> None:

@@ -12,23 +12,23 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import both, in_pool, together
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import access_from_store, work_with_admin
-from woodpecker.core.costs import is_billed
-from woodpecker.core.durability import writable_journals
-from woodpecker.core.membership import NodeState
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import NotFound, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import both, in_pool, together
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.durability import writable_journals
+from woodpecker.log.rules.membership import NodeState
+from woodpecker.log.rules.staleness import StaleMetadata
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.core.manifest import Manifest
-    from woodpecker.core.membership import NodeRecord as JournalRecord
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.base.security.credentials import Access
+    from woodpecker.log.client import Client
+    from woodpecker.log.rules.manifest import Manifest
+    from woodpecker.log.rules.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
     from woodpecker.server.console.findings import Survey
     from woodpecker.streaming.client.cluster.admin import AdminClient
@@ -130,7 +130,7 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
     Raises: Unavailable.
     """
     from woodpecker.cli.cluster.unmatched_rules import own_prefixes
-    from woodpecker.metadata.last_backup import load_last_backup
+    from woodpecker.log.metadata.last_backup import load_last_backup
     from woodpecker.server.console.survey import survey_store, with_members
 
     store = client.environment.catalog.store
@@ -183,7 +183,7 @@ async def _reach_journals(
 ) -> list[tuple[JournalRecord, bool, str]]:
     """Return each journal, whether it answers, and why it refuses this client, if it does."""
     from woodpecker.app.client import cluster_of
-    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.server.console.health_notices import is_beating
 
     env = client.environment

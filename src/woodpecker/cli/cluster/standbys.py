@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from woodpecker.app.dialing import make_dialer
+from woodpecker.base.security.credentials import Access
 from woodpecker.cli.common.stream_session import access_from_store
-from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.rpc.credentials import Access
+from woodpecker.log.client import Client
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refused

@@ -13,16 +13,16 @@ from woodpecker.cli.cluster.snapshot import Cluster, take
 from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
-from woodpecker.core.costs import is_billed
-from woodpecker.core.durability import kind_written, promise
-from woodpecker.core.ids import Kind
 from woodpecker.errors import Corrupt
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.durability import kind_written, promise
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming.core.cluster.workers import member_of
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.core.manifest import Manifest
-    from woodpecker.core.membership import NodeRecord as JournalRecord
+    from woodpecker.log.client import Client
+    from woodpecker.log.rules.manifest import Manifest
+    from woodpecker.log.rules.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
     from woodpecker.server.console.findings import Survey
     from woodpecker.streaming.core.cluster.mixture import Part

@@ -15,9 +15,9 @@ from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.cluster.workers import following_member
 
 if TYPE_CHECKING:
+    from woodpecker.base.security.credentials import Access
     from woodpecker.cli.common.session import Session
-    from woodpecker.client.client import Client
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
@@ -98,7 +98,7 @@ async def without_strangers(
 async def dialing(access: Access) -> AsyncIterator[GrpcDialer | None]:
     """Open a dialer, or give None if the extra is not installed, so that nobody can be asked."""
     from woodpecker.app.dialing import make_dialer
-    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.base.runtime.runtime import SystemRuntime
 
     dialer = None
     with suppress(InvalidRequest):
@@ -212,8 +212,8 @@ def is_drained(info: NodeInfo) -> bool:
 
 async def _watch(admin: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.cli.cluster.assignments import cluster_state
-    from woodpecker.runtime.runtime import SystemRuntime
     from woodpecker.streaming.core.cluster.draining import without_journal
 
     runtime, shown = SystemRuntime(), ""

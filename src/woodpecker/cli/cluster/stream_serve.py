@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.system import refuse_on_windows
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import SETTINGS, Config
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.system import refuse_on_windows
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.streaming import Ready

@@ -10,8 +10,8 @@ import typer
 from woodpecker.cli.common.session import Session, run
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.base.security.credentials import Access
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.client import StreamingClient
 
 HTTP = "127.0.0.1:7302"
@@ -44,9 +44,9 @@ def ui(
 
     The pages for channels and members need a service that runs on this store.
     """
+    from woodpecker.base.host.sockets import is_loopback
+    from woodpecker.base.security.credentials import parse_address
     from woodpecker.errors import InvalidRequest
-    from woodpecker.host.sockets import is_loopback
-    from woodpecker.rpc.credentials import parse_address
 
     session: Session = ctx.obj
     address = parse_address(http, "--http")
@@ -61,13 +61,13 @@ def ui(
 async def _serve(session: Session, address: tuple[str, int]) -> None:
     import asyncio
 
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.cli.common.serving import stop_signals
-    from woodpecker.runtime.runtime import SystemRuntime
-    from woodpecker.schemas.registry import configured
     from woodpecker.server.console.backend import View
     from woodpecker.server.console.login import OWNER, OwnerOnly
     from woodpecker.server.console.site import Console
     from woodpecker.server.http import HttpServer
+    from woodpecker.tables.schemas.registry import configured
 
     async with session.connect(reads=True) as store:
         service = _Service(store, session.access)
@@ -106,8 +106,8 @@ class _Service:
     async def connect(self, timeout_s: float = 10.0) -> StreamingClient:
         """Raises: Unavailable: none is on record."""
         from woodpecker.app.streaming import addresses_of, make_dialer
+        from woodpecker.base.runtime.runtime import SystemRuntime
         from woodpecker.cli.common.stream_session import access_from_store
-        from woodpecker.runtime.runtime import SystemRuntime
         from woodpecker.streaming.client.client import StreamingClient
 
         dialer = make_dialer(SystemRuntime(), await access_from_store(self._store, self._access))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from woodpecker.cli.cluster import stream_nodes
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session
-from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.log.client import Client
 from woodpecker.streaming.auth.issuer_settings import named_issuers
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.names import GROUP, USER

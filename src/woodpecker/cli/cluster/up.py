@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.system import refuse_on_windows, require_linux
 from woodpecker.cli.cluster.stream_serve import (
     BROKER,
     OAUTH,
@@ -25,8 +27,6 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.setting_flags import with_settings
 from woodpecker.config import Config
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.home import expanded
-from woodpecker.host.system import refuse_on_windows, require_linux
 
 if TYPE_CHECKING:
     from woodpecker.server.roles.member import MemberSettings
@@ -157,7 +157,7 @@ def _alone(session: Session, host: str | None, port: int | None) -> Callable[[],
 
 def _listen(config: Config, host: str | None, port: int | None) -> str:
     """Host and port as given, else those of ``streaming.listen``. Raises: InvalidRequest."""
-    from woodpecker.rpc.credentials import parse_address
+    from woodpecker.base.security.credentials import parse_address
 
     set_host, set_port = parse_address(str(config["streaming.listen"]), "streaming.listen")
     host = set_host if host is None else host

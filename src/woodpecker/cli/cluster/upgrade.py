@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.base.security.credentials import Access
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -68,7 +68,7 @@ async def _raise_level(
 ) -> tuple[int, Settings, WoodpeckerError | None]:
     """Return the new level, the inactive settings, and why notes are missing, if any are."""
     from woodpecker.cli.cluster.standbys import check_releases, check_standbys
-    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
     from woodpecker.streaming.metadata.features import raise_level
     from woodpecker.streaming.metadata.stamps import stamps_of
@@ -96,7 +96,7 @@ async def _raise_level(
 
 async def _write_notes(client: Client) -> WoodpeckerError | None:
     """Add what earlier releases left out. A full bucket must not keep the level from rising."""
-    from woodpecker.client.noting import note_store
+    from woodpecker.log.integrity.noting import note_store
     from woodpecker.streaming.metadata.notes import notes_of
 
     try:
@@ -119,7 +119,7 @@ async def _allow_indexing(client: Client, records: StreamRecords) -> None:
 
 
 async def _inactive(records: StreamRecords) -> Settings:
-    from woodpecker.kafka.topic_settings import inactive_settings
+    from woodpecker.kafka.topics.topic_settings import inactive_settings
     from woodpecker.streaming.codec.records import VCHANNELS
     from woodpecker.streaming.core.records import Life
 
@@ -135,7 +135,7 @@ async def _inactive(records: StreamRecords) -> Settings:
 
 async def _activate(admin: AdminClient, inactive: Settings) -> Settings:
     """Set the settings again, and return those of the topics that still exist."""
-    from woodpecker.kafka.topic_settings import attributes_of
+    from woodpecker.kafka.topics.topic_settings import attributes_of
     from woodpecker.streaming.requests import ChangeChannel
 
     applied: Settings = {}

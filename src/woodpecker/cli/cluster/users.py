@@ -17,7 +17,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.core.access.grants import Grant, Rules, User
 
 PASSWORD_MAX_BYTES = 1024

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
+from woodpecker.base.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.cli.common.serving import KILLED, run_server
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, WoodpeckerError
-from woodpecker.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.server.child import STOP, Word
 from woodpecker.server.process import Process
 

@@ -21,6 +21,7 @@ from typing import Any
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from woodpecker.base.host.local_paths import local_path
 from woodpecker.cli.common.exits import Debug
 from woodpecker.cli.common.global_options import GLOBALS
 from woodpecker.cli.common.help import help_text, summary
@@ -28,7 +29,6 @@ from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.unused_options import warn_of_unused
 from woodpecker.config.paths import PATHS
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.local_paths import local_path
 
 _BELOW_ZERO = re.compile(r"-\d")
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a command line

@@ -12,7 +12,7 @@ from woodpecker.errors import WoodpeckerError
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.client import StreamingClient
 
 PATIENCE_S = 2.0

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from woodpecker.core.text import visible
+from woodpecker.base.text import visible
 from woodpecker.errors import InvalidRequest
 
 Yes = Annotated[

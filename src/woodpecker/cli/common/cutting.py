@@ -17,9 +17,9 @@ from woodpecker.cli.common.entry_records import entry_from_json
 from woodpecker.cli.common.formats import Format
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.times import meant_unit
-from woodpecker.client.entry import Entry
-from woodpecker.core.ids import MAX_PAYLOAD_BYTES
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.entry import Entry
+from woodpecker.log.rules.ids import MAX_PAYLOAD_BYTES
 
 NO_EOL = b"no-eol"
 

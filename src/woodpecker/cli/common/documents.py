@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from woodpecker.core.ids import MAX_PAYLOAD_BYTES
-from woodpecker.core.text import Utf8, named
+from woodpecker.base.text import Utf8, named
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.ids import MAX_PAYLOAD_BYTES
 
 LONGEST_BYTES = 2 * MAX_PAYLOAD_BYTES  # the largest payload in base64, with room for the rest
 DEEPEST = 500  # Python's own limit differs by version, and by who calls

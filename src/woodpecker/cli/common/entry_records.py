@@ -18,10 +18,10 @@ import msgspec
 
 from woodpecker.cli.common.documents import decode, text_pairs
 from woodpecker.cli.common.output import escape_controls
-from woodpecker.client.batch import Batch
-from woodpecker.client.entry import NO_TIME, Entry
-from woodpecker.codec.columns import Headers
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.entry import NO_TIME, Entry
+from woodpecker.log.formats.columns import Headers
+from woodpecker.log.read.batch import Batch
 
 _KEYS = {"seq", "timestamp_us", "headers", "headers_base64", "payload", "payload_base64"}
 _WHOLE = re.compile(r"[0-9]{1,20}")

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 
 import typer
 
+from woodpecker.base.host.system import is_closed_pipe
+from woodpecker.base.text import visible
 from woodpecker.cli.common import usage
-from woodpecker.core.text import visible
 from woodpecker.errors import WoodpeckerError
-from woodpecker.host.system import is_closed_pipe
 
 OK, INTERNAL, USAGE, UNUSABLE = 0, 1, 2, 16
 INTERRUPTED, TERMINATED = 130, 143

@@ -12,9 +12,9 @@ import stat
 import threading
 from pathlib import Path
 
+from woodpecker.base.host.system import O_BINARY
+from woodpecker.base.runtime.thread_starts import no_thread, try_to_start
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.host.system import O_BINARY
-from woodpecker.runtime.thread_starts import no_thread, try_to_start
 
 AHEAD = 3
 

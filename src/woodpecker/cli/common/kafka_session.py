@@ -13,9 +13,9 @@ from woodpecker.cli.common.session import Session, needing_the_store, run
 if TYPE_CHECKING:
     import ssl
 
-    from woodpecker.kafka.admin import Address, Admin
-    from woodpecker.kafka.client import Login
-    from woodpecker.rpc.tokens import TokenLogin
+    from woodpecker.base.security.tokens import TokenLogin
+    from woodpecker.kafka.admin.client import Login
+    from woodpecker.kafka.admin.cluster import Address, Admin
 
 T = TypeVar("T")
 A = TypeVar("A", bound="Admin")
@@ -47,8 +47,8 @@ async def way_to_kafka(
     session: Session, kafka: str | None
 ) -> tuple[list[Address], ssl.SSLContext | None, Sequence[Login | TokenLogin]]:
     """Return the addresses of the brokers, the TLS context, and the logins to try."""
-    from woodpecker.rpc.credentials import parse_address
-    from woodpecker.rpc.tls import client_context
+    from woodpecker.base.security.credentials import parse_address
+    from woodpecker.base.security.tls import client_context
 
     with needing_the_store("this command needs --kafka HOST:PORT, or the store to find a broker"):
         brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
@@ -58,10 +58,10 @@ async def way_to_kafka(
 async def _logins(session: Session) -> Sequence[Login | TokenLogin]:
     """Use the token, key or secret that was given, or else the secrets in the store, if any."""
     from woodpecker.app.streaming import access_of
+    from woodpecker.base.security.keyring import Keyring
+    from woodpecker.base.security.tokens import TokenLogin, issuer_of
     from woodpecker.errors import WoodpeckerError
-    from woodpecker.kafka.client import logins_of
-    from woodpecker.rpc.keyring import Keyring
-    from woodpecker.rpc.tokens import TokenLogin, issuer_of
+    from woodpecker.kafka.admin.client import logins_of
 
     if issuer := issuer_of(session.access):
         return [TokenLogin(issuer)]

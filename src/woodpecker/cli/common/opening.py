@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from woodpecker.errors import NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.log import Log
-    from woodpecker.core.manifest import Manifest
+    from woodpecker.log.client import Client
+    from woodpecker.log.handle import Log
+    from woodpecker.log.rules.manifest import Manifest
 
 
 async def open_log(client: Client, name: str, for_channels: str = "channel describe") -> Log:

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
+from woodpecker.base.text import counted as counted  # noqa: PLC0414  commands take it from here
+from woodpecker.base.text import one_line, visible
 from woodpecker.cli.common.tables import table_lines
-from woodpecker.core.text import counted as counted  # noqa: PLC0414  commands take it from here
-from woodpecker.core.text import one_line, visible
 
 _C1 = re.compile(rb"\xc2[\x80-\x9f]")
 

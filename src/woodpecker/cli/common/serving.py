@@ -12,16 +12,16 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
+from woodpecker.base.host.allocator import keep_freed_memory
+from woodpecker.base.host.machine import raise_open_files_limit
+from woodpecker.base.host.memory import available_bytes
+from woodpecker.base.host.system import handling_stop_signals
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.thread_starts import PatientExecutor, try_to_start
+from woodpecker.base.text import one_line, visible
 from woodpecker.cli.common.exits import INTERNAL
 from woodpecker.cli.common.systemd import Supervisor
-from woodpecker.core.text import one_line, visible
-from woodpecker.host.allocator import keep_freed_memory
-from woodpecker.host.machine import raise_open_files_limit
-from woodpecker.host.memory import available_bytes
-from woodpecker.host.system import handling_stop_signals
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.thread_starts import PatientExecutor, try_to_start
 from woodpecker.server.pauses import collect_garbage
 
 KILLED = 143

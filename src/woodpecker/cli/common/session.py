@@ -9,16 +9,16 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.common.exits import Terminated
 from woodpecker.cli.common.output import print_json
 from woodpecker.config import Config, Value, load
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.log import Log
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.base.security.credentials import Access
+    from woodpecker.log.client import Client
+    from woodpecker.log.handle import Log
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class Session:
     @property
     def access(self) -> Access:
         """How LogStore nodes are reached. Raises: InvalidRequest."""
-        from woodpecker.rpc.credentials import make_access
+        from woodpecker.base.security.credentials import make_access
 
         text = self.config.text
         return make_access(

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, TypeVar
 from woodpecker.cli.common.session import Session, run
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.rpc.credentials import Access
+    from woodpecker.base.security.credentials import Access
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.client.connection.routing import Routing
@@ -79,7 +79,7 @@ async def work_with_admin(
 ) -> T:
     """The same within an event loop, the addresses being known; ``is_named``: from who types, not from a store."""
     from woodpecker.app.dialing import make_dialer
-    from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.base.runtime.runtime import SystemRuntime
 
     runtime = SystemRuntime()
     dialer = make_dialer(runtime, access)
@@ -105,8 +105,8 @@ async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T
     Raises: Unavailable: nobody has ever answered at an address that was named, which may be mistyped. Where a
     store has it on record, a service that begins again is waited for.
     """
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.errors import Unavailable
-    from woodpecker.runtime.runtime import SystemRuntime
     from woodpecker.streaming.client.connection.calls import ADVICE
 
     runtime = SystemRuntime()
@@ -154,8 +154,8 @@ async def way_to_service(session: Session) -> tuple[list[str], Access]:
 async def _check_same_service(session: Session, addresses: list[str]) -> None:
     """A command that names one store must not act on the service of another. Raises: InvalidRequest."""
     from woodpecker.app.dialing import addresses_of, make_dialer
+    from woodpecker.base.runtime.runtime import SystemRuntime
     from woodpecker.errors import InvalidRequest, Unavailable
-    from woodpecker.runtime.runtime import SystemRuntime
     from woodpecker.streaming.store_proof import LONGEST_PROOF_MS, refuse_copy
 
     dialer = make_dialer(SystemRuntime(), session.access)

@@ -7,7 +7,7 @@ import os
 import socket
 from contextlib import suppress
 
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 
 
 class Supervisor:

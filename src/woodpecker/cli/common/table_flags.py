@@ -8,9 +8,9 @@ from typing import Annotated
 
 import typer
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.common.formats import Output, Shape
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
 
 
 class PayloadAs(StrEnum):

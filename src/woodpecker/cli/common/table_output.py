@@ -8,15 +8,15 @@ import stat
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from woodpecker.arrow import require_pyarrow
 from woodpecker.cli.common.exits import drop_stdout
 from woodpecker.cli.common.formats import Output
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.table_flags import TableFlags
 from woodpecker.errors import InvalidRequest
+from woodpecker.tables.arrow import require_pyarrow
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.stream import ArrowStream
+    from woodpecker.tables.arrow.stream import ArrowStream
 
 
 def arguments_of(flags: TableFlags) -> dict[str, Any]:
@@ -34,7 +34,7 @@ def arguments_of(flags: TableFlags) -> dict[str, Any]:
 
 def fields_of(text: str) -> object:
     """Parse the value of ``--schema``. Raises: InvalidRequest."""
-    from woodpecker.arrow.schemas import parse_fields
+    from woodpecker.tables.arrow.schemas import parse_fields
 
     try:
         return parse_fields(text)
@@ -107,7 +107,7 @@ async def _write(stream: ArrowStream, output: Output, limit: int | None, out: Bi
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    from woodpecker.arrow.payloads import ERROR
+    from woodpecker.tables.arrow.payloads import ERROR
 
     misfits = 0
     blanks: list[int] = []

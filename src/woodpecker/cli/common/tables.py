@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
-from woodpecker.core.text import one_line
+from woodpecker.base.text import one_line
 
 GAP = "   "
 

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import TypeVar
 
-from woodpecker.client.entry import NO_TIME
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.entry import NO_TIME
 
 T = TypeVar("T")
 

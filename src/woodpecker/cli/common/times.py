@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import typer
 
+from woodpecker.base.amounts import amount_of, other_forms, whole_number
 from woodpecker.cli.common.output import warn
-from woodpecker.core.amounts import amount_of, other_forms, whole_number
 
 CENTURY_S = 978_307_200, 4_102_444_800  # 2001 to 2100
 

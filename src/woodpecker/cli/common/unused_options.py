@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session
 from woodpecker.config import Value
-from woodpecker.lazy_dataclasses import dataclass
 
 
 class CommandLine:

@@ -593,10 +593,10 @@ def guard(
 
     The exit code is 1 if a result has fallen below half of its baseline.
     """
+    from woodpecker.base.host.machine import interpreter_build, load_average
     from woodpecker.bench import guard as bench
     from woodpecker.bench.report import Report, from_json, to_json
     from woodpecker.bench.stopping import run_benchmark
-    from woodpecker.host.machine import interpreter_build, load_average
 
     metadata_for(ctx)
     load = load_average()

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.local_paths import read_small
+from woodpecker.base.host.system import refuse_on_windows
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import decode_text
 from woodpecker.cli.common.output import counted
 from woodpecker.cli.common.prices import GetPrice, ListPrice, PutPrice
 from woodpecker.cli.common.session import Session
-from woodpecker.core.costs import RequestPrices
-from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.local_paths import read_small
-from woodpecker.host.system import refuse_on_windows
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.costs import RequestPrices
 
 if TYPE_CHECKING:
     from woodpecker.bench.report import Report, Row
@@ -203,13 +203,13 @@ def _loop_factory(run: Run) -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 async def _report(run: Run, work: Work) -> Report:
+    from woodpecker.base.host.machine import interpreter_build, load_average
     from woodpecker.bench.distant.distance import Distance
     from woodpecker.bench.distant.proxy import delayed
     from woodpecker.bench.report import Report
     from woodpecker.bench.requests import priced
     from woodpecker.bench.servers import StoreUrls, started
     from woodpecker.bench.target import open_target
-    from woodpecker.host.machine import interpreter_build, load_average
 
     session: Session = run.ctx.obj
     session.writable()

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.system import require_linux
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.dev.kafka import kafka
-from woodpecker.host.home import expanded
-from woodpecker.host.system import require_linux
 
 if TYPE_CHECKING:
     from woodpecker.cli.dev.layout import Layout

@@ -12,19 +12,19 @@ from pathlib import Path
 
 import msgspec
 
-from woodpecker.cli.common.output import counted
-from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.locks import try_lock
-from woodpecker.host.permissions import DIRECTORY_MODE
-from woodpecker.host.ports import HOST, PORTS, free_port, is_free, reserve
-from woodpecker.host.programs import (
+from woodpecker.base.host.locks import try_lock
+from woodpecker.base.host.permissions import DIRECTORY_MODE
+from woodpecker.base.host.ports import HOST, PORTS, free_port, is_free, reserve
+from woodpecker.base.host.programs import (
     HOW_TO_GET_ETCD,
     HOW_TO_GET_S3,
     find_etcd,
     find_weed,
     weed_alone,
 )
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.cli.common.output import counted
+from woodpecker.errors import InvalidRequest, Unavailable
 
 FILE = "cluster.json"
 BUCKET, STORE_DIR, LOGS_DIR = "woodpecker", "store", "logs"

@@ -13,12 +13,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from woodpecker.base.host.children import signal_when_orphaned
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.permissions import DIRECTORY_MODE
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.cli.dev.layout import Program
 from woodpecker.errors import Unavailable
-from woodpecker.host.children import signal_when_orphaned
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.permissions import DIRECTORY_MODE
-from woodpecker.runtime.runtime import SystemRuntime
 
 START_TIMEOUT_S, STOP_TIMEOUT_S = 60.0, 15.0
 POLL_MS = 50

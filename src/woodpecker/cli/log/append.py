@@ -16,7 +16,7 @@ from woodpecker.cli.log.logs import Name
 
 if TYPE_CHECKING:
     from woodpecker.cli.log.appender import Appended
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
 
 
 Texts = Annotated[

@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.cli.common.cutting import Entries, cut_texts, make_cutter
 from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import Format
@@ -17,13 +19,11 @@ from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.sources import Source
 from woodpecker.cli.log.timestamps import ChangedTimestamps
-from woodpecker.client.client import Client
-from woodpecker.client.queue import MAX_BATCH_ENTRIES
-from woodpecker.client.writer import LogWriter
-from woodpecker.core.register import KEPT_RESULTS
 from woodpecker.errors import Conflict, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.client import Client
+from woodpecker.log.rules.register import KEPT_RESULTS
+from woodpecker.log.write.queue import MAX_BATCH_ENTRIES
+from woodpecker.log.write.writer import LogWriter
 
 IN_FLIGHT = 8
 CHUNK_BYTES = 2 << 20

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
+from woodpecker.base.host.local_paths import scheme_of
 from woodpecker.cli.common.output import bytes_text, counted
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.session import Session, run
-from woodpecker.core.backup_catalog import Finished, verdict_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.local_paths import scheme_of
+from woodpecker.tools.backup.catalog import Finished, verdict_of
 
 if TYPE_CHECKING:
-    from woodpecker.app.backup.place import BackupRepository
-    from woodpecker.client.export import ExportReport
+    from woodpecker.log.export.export import ExportReport
+    from woodpecker.tools.backup.place import BackupRepository
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ def with_place(
     url: str, work: Callable[[BackupRepository], Awaitable[T]], *, writes: bool = False
 ) -> T:
     """Run ``work`` with an open place."""
-    from woodpecker.app.backup import open_place
+    from woodpecker.tools.backup import open_place
 
     async def main() -> T:
         async with open_place(url, writes=writes) as place:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.base.host.local_paths import scheme_of
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import (
     bytes_text,
@@ -29,15 +30,14 @@ from woodpecker.cli.log.backup_common import (
 )
 from woodpecker.cli.log.portable import copying
 from woodpecker.cli.log.restore import restore
-from woodpecker.core.backup_catalog import verdict_of
 from woodpecker.errors import Corrupt, WoodpeckerError
-from woodpecker.host.local_paths import scheme_of
+from woodpecker.tools.backup.catalog import verdict_of
 
 if TYPE_CHECKING:
-    from woodpecker.app.backup.place import BackupRepository
-    from woodpecker.app.backup.upkeep import Damage, Pruned, Verified
-    from woodpecker.client.client import Client
-    from woodpecker.core.backup_catalog import Catalog, Finished
+    from woodpecker.log.client import Client
+    from woodpecker.tools.backup.catalog import Catalog, Finished
+    from woodpecker.tools.backup.place import BackupRepository
+    from woodpecker.tools.backup.upkeep import Damage, Pruned, Verified
 
 Url = Annotated[
     str, typer.Argument(metavar="URL", help="The place, such as s3://bucket/prefix or file:///dir.")
@@ -85,7 +85,7 @@ def backup(
     path = path_of(directory)
 
     async def work(client: Client) -> None:
-        from woodpecker.app.backup import back_up
+        from woodpecker.tools.backup import back_up
 
         await back_up(client, path, reports.take, meter=reports.meter)
 
@@ -95,7 +95,7 @@ def backup(
 
 
 def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: bool) -> None:
-    from woodpecker.app import backup as backups
+    from woodpecker.tools import backup as backups
 
     listed: list[tuple[str, Finished]] = []
 
@@ -181,8 +181,8 @@ def verify(
     ] = None,
 ) -> None:
     """Read every object of the backups, and name each one that is missing or damaged."""
-    from woodpecker.app import backup as backups
-    from woodpecker.app.backup.upkeep import mark_damage
+    from woodpecker.tools import backup as backups
+    from woodpecker.tools.backup.upkeep import mark_damage
 
     session: Session = ctx.obj
     with Progress(None, sys.stderr) as progress:
@@ -221,7 +221,7 @@ def _end_pruning(session: Session, url: str, pruned: Pruned | None) -> None:
 def _prune(
     session: Session, url: str, *, keep: int | None = None, names: Sequence[str] = ()
 ) -> Pruned:
-    from woodpecker.app import backup as backups
+    from woodpecker.tools import backup as backups
 
     try:
         return with_place(
@@ -236,7 +236,7 @@ def _tell_store(
     session: Session, url: str, damaged: set[str], removed: Sequence[Finished] = ()
 ) -> bool:
     """Keep unusable backups out of the store's metric. Return False if it is not their store."""
-    from woodpecker.app.backup.last_good import withdraw_unusable
+    from woodpecker.tools.backup.last_good import withdraw_unusable
 
     async def work(place: BackupRepository) -> bool:
         async with session.connect() as client:

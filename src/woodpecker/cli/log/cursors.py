@@ -11,13 +11,13 @@ from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import print_facts, print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
-from woodpecker.core.service_logs import check_free
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules.service_logs import check_free
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.cursor import Cursor
-    from woodpecker.client.log import Log
+    from woodpecker.log.client import Client
+    from woodpecker.log.cursor import Cursor
+    from woodpecker.log.handle import Log
 
 CursorName = Annotated[str, typer.Argument(metavar="CURSOR", help="The name of the cursor.")]
 
@@ -78,7 +78,7 @@ def commit(
 
     async def work(client: Client) -> None:
         from woodpecker.cli.log.positions import check_past, seq_of
-        from woodpecker.core.snapshots import CURSOR_PREFIX
+        from woodpecker.log.rules.snapshots import CURSOR_PREFIX
 
         log = await open_log(client, name)
         check_past(position, "POSITION", client.environment.runtime.now_us())
@@ -118,7 +118,7 @@ def delete(
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
-        from woodpecker.core import snapshots
+        from woodpecker.log.rules import snapshots
 
         await _check_free(client, name)
         log, replica = await open_log(client, name), cursor.removeprefix(snapshots.CURSOR_PREFIX)
@@ -145,7 +145,7 @@ async def _check_free(client: Client, name: str) -> None:
 
 
 async def _find(client: Client, log: Log, name: str) -> Cursor:
-    from woodpecker.client.cursor import find_cursor
+    from woodpecker.log.cursor import find_cursor
 
     return await find_cursor(client.environment, log.name, log.log_id, name)
 

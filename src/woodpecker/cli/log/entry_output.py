@@ -6,6 +6,8 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import BinaryIO
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.prefetch import closing
 from woodpecker.cli.common.cutting import NO_EOL
 from woodpecker.cli.common.entry_records import lines_of
 from woodpecker.cli.common.formats import Shape
@@ -15,13 +17,11 @@ from woodpecker.cli.common.table_output import arguments_of, write_table
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.cli.log.positions import end_of, start_of
-from woodpecker.client.batch import Batch
-from woodpecker.client.client import Client
-from woodpecker.client.entry import Entry
-from woodpecker.client.log import Log
-from woodpecker.core.reading import MAX_PAUSE_MS
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.prefetch import closing
+from woodpecker.log.client import Client
+from woodpecker.log.entry import Entry
+from woodpecker.log.handle import Log
+from woodpecker.log.read.batch import Batch
+from woodpecker.log.rules.reading import MAX_PAUSE_MS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.text import one_line
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.completion import log_names
 from woodpecker.cli.common.confirming import Yes, confirm
@@ -26,18 +27,17 @@ from woodpecker.cli.common.output import (
 )
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.options import with_log_options
-from woodpecker.core.ids import Kind
-from woodpecker.core.manifest import Options
-from woodpecker.core.options import make_options
-from woodpecker.core.service_logs import may_be_used, service_of
-from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.options import make_options
+from woodpecker.log.rules.service_logs import may_be_used, service_of
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.describe import Description
-    from woodpecker.client.log import Log
-    from woodpecker.core.manifest import Segment
+    from woodpecker.log.client import Client
+    from woodpecker.log.describe import Description
+    from woodpecker.log.handle import Log
+    from woodpecker.log.rules.manifest import Segment
 
 DESCRIBED_AT_ONCE = 16
 RATE_OVER_S = 60
@@ -146,8 +146,8 @@ async def _described(client: Client, names: Sequence[str]) -> list[tuple[Descrip
 
 
 async def _describe(client: Client, name: str) -> tuple[Description, float] | None:
-    from woodpecker.client.reader_start import resolve_start
-    from woodpecker.core.reading import parse_start
+    from woodpecker.log.read.reader_start import resolve_start
+    from woodpecker.log.rules.reading import parse_start
 
     now_s = client.environment.runtime.now_us() / 1e6
     newest_from = parse_start(datetime.fromtimestamp(now_s - RATE_OVER_S, UTC))
@@ -218,7 +218,7 @@ def describe(ctx: typer.Context, name: Name) -> None:
 
 
 def _print_description(found: Description) -> None:
-    from woodpecker.client.describe import occupied_bytes
+    from woodpecker.log.describe import occupied_bytes
 
     options = found.options
     print_facts(
@@ -342,7 +342,7 @@ def delete(
     yes: Yes = False,
 ) -> None:
     """Delete a log and its data."""
-    from woodpecker.storage.url import without_secrets
+    from woodpecker.log.storage.url import without_secrets
 
     session: Session = ctx.obj
     session.writable()

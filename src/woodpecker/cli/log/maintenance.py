@@ -20,11 +20,11 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 
 if TYPE_CHECKING:
-    from woodpecker.client.background import WorkReport
-    from woodpecker.client.client import Client
-    from woodpecker.client.log import Log
-    from woodpecker.client.retention import TrimReport
-    from woodpecker.client.verify import VerifyReport
+    from woodpecker.log.client import Client
+    from woodpecker.log.handle import Log
+    from woodpecker.log.integrity.verify import VerifyReport
+    from woodpecker.log.upkeep.background import WorkReport
+    from woodpecker.log.upkeep.retention import TrimReport
 
 
 def add_to(app: typer.Typer) -> None:
@@ -65,7 +65,7 @@ def trim(
     def run(position: str, *, dry_run: bool) -> TrimReport:
         async def work(client: Client) -> TrimReport:
             from woodpecker.cli.log.positions import seq_of
-            from woodpecker.client.retention import drop_trimmed
+            from woodpecker.log.upkeep.retention import drop_trimmed
 
             log = await open_log(client, name)
             seq = await seq_of(client, log, position, "--before")
@@ -166,7 +166,7 @@ def verify(
     session: Session = ctx.obj
 
     async def work(log: Log) -> None:
-        from woodpecker.client.log import snapshot_log_of
+        from woodpecker.log.handle import snapshot_log_of
 
         report = await log.verify(start, end, repair=repair)
         if not start and end is None and await snapshot_log_of(log).listings():

@@ -1,4 +1,4 @@
-"""Generates flags for a log's options from the table of bounds in ``core/options.py``."""
+"""Generates flags for a log's options from the table of bounds in ``log/rules/options.py``."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import typer
 
 from woodpecker.cli.common.help import sentence
 from woodpecker.config import bounds_text, parse_option
-from woodpecker.core.manifest import Options
-from woodpecker.core.options import BOUNDS, Bound
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.options import BOUNDS, Bound
 
 # More choices than this do not fit behind the name of a flag.
 MOST_CHOICES = 3

@@ -7,15 +7,22 @@ from typing import Annotated, Any
 
 import typer
 
+from woodpecker.base.amounts import bytes_in, unknown_size_unit
 from woodpecker.cli.common.output import bytes_text, print_json, print_table, warn
 from woodpecker.cli.common.prices import GetPrice, PutPrice
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.times import amount, whole_milliseconds
-from woodpecker.core.amounts import bytes_in, unknown_size_unit
-from woodpecker.core.costs import RequestPrices
-from woodpecker.core.options import BOUNDS
-from woodpecker.core.planning import USUAL_ZONES, Forecast, Prices, Speeds, Workload, forecast
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.costs import RequestPrices
+from woodpecker.log.rules.options import BOUNDS
+from woodpecker.streaming.core.cluster.planning import (
+    USUAL_ZONES,
+    Forecast,
+    Prices,
+    Speeds,
+    Workload,
+    forecast,
+)
 
 LINGERS_MS = (0, 50, 250, 1000)
 PRICES, SPEEDS = Prices(), Speeds()

@@ -14,8 +14,8 @@ from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.logs import Name
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.export import ExportReport
+    from woodpecker.log.client import Client
+    from woodpecker.log.export.export import ExportReport
 
 T = TypeVar("T")
 
@@ -91,8 +91,8 @@ def _check(file: Path) -> None:
 
 def _check_replaceable(file: Path, name: str) -> None:
     """Raises: InvalidRequest: something else would be lost."""
-    from woodpecker.client.export import exported_log
     from woodpecker.errors import AlreadyExists, InvalidRequest
+    from woodpecker.log.export.export import exported_log
 
     try:
         if not file.is_file() or not file.stat().st_size:

@@ -6,13 +6,13 @@ import re
 from datetime import datetime
 
 from woodpecker.app.times import HINT, moment_of
-from woodpecker.client.client import Client
-from woodpecker.client.cursor import find_cursor
-from woodpecker.client.environment import Environment
-from woodpecker.client.log import Log
-from woodpecker.client.reader_start import resolve_start
-from woodpecker.core.reading import parse_start
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.client import Client
+from woodpecker.log.cursor import find_cursor
+from woodpecker.log.environment import Environment
+from woodpecker.log.handle import Log
+from woodpecker.log.read.reader_start import resolve_start
+from woodpecker.log.rules.reading import parse_start
 
 SKEW_S = 60  # between clocks
 _NUMBER = re.compile(r"-?\d{1,19}\Z", re.ASCII)

@@ -13,7 +13,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
 
 Start = Annotated[
     str,

@@ -13,8 +13,8 @@ from woodpecker.cli.common.session import Session
 from woodpecker.errors import Corrupt, InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.app.repair.report import Findings
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
+    from woodpecker.tools.repair.report import Findings
 
 
 def add_to(app: typer.Typer) -> None:
@@ -103,7 +103,7 @@ def _repair(
     confirms_users: bool,
 ) -> None:
     from woodpecker.app.client import allowing_lost_metadata
-    from woodpecker.app.repair.store import apply_repair, plan_repair
+    from woodpecker.tools.repair.store import apply_repair, plan_repair
 
     with allowing_lost_metadata():
         # A read-only client could not open a store whose SQLite file is missing.
@@ -140,8 +140,8 @@ def _repair(
 
 
 def _resume(session: Session, patterns: list[str]) -> None:
-    from woodpecker.app.repair.finding import check_all
-    from woodpecker.app.repair.log_holds import resume_retention
+    from woodpecker.tools.repair.finding import check_all
+    from woodpecker.tools.repair.log_holds import resume_retention
 
     async def work(client: Client) -> list[str]:
         # Old metadata lacks logs and pauses, and may have a retention that must not apply.

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from woodpecker.app.cluster import Cluster
-from woodpecker.codec.messages import ListSegments, RefusedReply, Status
-from woodpecker.core.manifest import Manifest, Member, Segment
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.log.formats.messages import ListSegments, RefusedReply, Status
+from woodpecker.log.rules.manifest import Manifest, Member, Segment
 
 TIMEOUT_MS = 3_000
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from woodpecker.base.host.local_paths import scheme_of
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.backup_common import (
@@ -19,14 +20,13 @@ from woodpecker.cli.log.backup_common import (
     refuse_without_place,
 )
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
-    from woodpecker.app.backup.parts import Parts, Restored
-    from woodpecker.app.backup.restoring import Choices
-    from woodpecker.app.backup.sources import Source
-    from woodpecker.client.client import Client
+    from woodpecker.log.client import Client
     from woodpecker.streaming.client.environment import Environment as Service
+    from woodpecker.tools.backup.parts import Parts, Restored
+    from woodpecker.tools.backup.restoring import Choices
+    from woodpecker.tools.backup.sources import Source
 
 
 def restore(
@@ -66,8 +66,8 @@ def restore(
     A channel comes back with its offsets, settings, groups, subscriptions and queues. It appears
     whole or not at all, and you can repeat the command.
     """
-    from woodpecker.app.backup.parts import Parts
-    from woodpecker.app.backup.restoring import Choices
+    from woodpecker.tools.backup.parts import Parts
+    from woodpecker.tools.backup.restoring import Choices
 
     session: Session = ctx.obj
     if not scheme_of(directory):
@@ -93,10 +93,10 @@ def _by_new_name(flag: str, given: Sequence[str] | None) -> dict[str, str]:
 
 
 async def _restore_all(session: Session, where: str, name: str | None, choices: Choices) -> None:
-    from woodpecker.app.backup import open_place
-    from woodpecker.app.backup.locating import refuse_store_inside
-    from woodpecker.app.backup.restoring import restore_all
-    from woodpecker.app.backup.sources import open_backup, open_directory
+    from woodpecker.tools.backup import open_place
+    from woodpecker.tools.backup.locating import refuse_store_inside
+    from woodpecker.tools.backup.restoring import restore_all
+    from woodpecker.tools.backup.sources import open_backup, open_directory
 
     async with AsyncExitStack() as stack:
         # The backup is opened first, so that a mistyped name leaves no new store behind.
@@ -122,10 +122,10 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
 async def _restore_parts(
     session: Session, where: str, name: str | None, parts: Parts, choices: Choices
 ) -> None:
-    from woodpecker.app.backup import open_place
-    from woodpecker.app.backup.choosing import backup_with
-    from woodpecker.app.backup.parts import restore_parts
-    from woodpecker.app.backup.sources import open_directory
+    from woodpecker.tools.backup import open_place
+    from woodpecker.tools.backup.choosing import backup_with
+    from woodpecker.tools.backup.parts import restore_parts
+    from woodpecker.tools.backup.sources import open_directory
 
     result: dict[str, Any] = {"backup": None, "logs": {}, "channels": {}}
 
@@ -179,7 +179,7 @@ async def _as_member(session: Session, store: Client) -> AsyncIterator[Service]:
 
 
 def _text_of(restored: Restored) -> str:
-    from woodpecker.app.backup.channels import RestoredChannel
+    from woodpecker.tools.backup.channels import RestoredChannel
 
     if restored is None:
         return "already there, with the backup's data"

@@ -22,9 +22,9 @@ from woodpecker.cli.log.logs import Name
 from woodpecker.errors import NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.client.client import Client
-    from woodpecker.client.log import Log
-    from woodpecker.core.manifest import Manifest, Segment
+    from woodpecker.log.client import Client
+    from woodpecker.log.handle import Log
+    from woodpecker.log.rules.manifest import Manifest, Segment
 
 SegmentId = Annotated[
     int, typer.Argument(metavar="SEGMENT", min=0, help="The number of the segment in its log.")
@@ -43,7 +43,7 @@ def add_to(app: typer.Typer) -> None:
 
 def list_segments(ctx: typer.Context, name: Name) -> None:
     """List the segments of a log with their state, range and location."""
-    from woodpecker.client.kept import on_kept
+    from woodpecker.log.upkeep.kept import on_kept
 
     session: Session = ctx.obj
 
@@ -134,7 +134,7 @@ def fence(
 
 def seal(ctx: typer.Context, name: Name) -> None:
     """Seal the closed segments of a log now, without waiting for background work."""
-    from woodpecker.client.sealing import seal_log
+    from woodpecker.log.upkeep.sealing import seal_log
 
     session: Session = ctx.obj
 
@@ -149,7 +149,7 @@ def seal(ctx: typer.Context, name: Name) -> None:
 
 
 async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, Segment]:
-    from woodpecker.client.kept import on_kept
+    from woodpecker.log.upkeep.kept import on_kept
 
     env = client.environment
 
@@ -168,7 +168,7 @@ async def _find(client: Client, name: str, segment_id: int) -> tuple[Manifest, S
 
 
 def _facts(manifest: Manifest, segment: Segment) -> dict[str, Any]:
-    from woodpecker.client.describe import occupied_bytes
+    from woodpecker.log.describe import occupied_bytes
 
     members = segment.ensemble.members if segment.ensemble else ()
     return {

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from woodpecker.cli.common.output import counted
-from woodpecker.client.entry import NO_TIME, Entry
-from woodpecker.core.timestamps import stamp
+from woodpecker.log.entry import NO_TIME, Entry
+from woodpecker.log.rules.timestamps import stamp
 
 
 class ChangedTimestamps:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.core.store_errors import is_callers_fault
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.log.rules.store_errors import is_callers_fault
 from woodpecker.streaming.core.access.grants import Rules
 
 

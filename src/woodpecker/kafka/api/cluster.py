@@ -6,7 +6,7 @@ from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.operations import cluster_operations
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.replicas import Placement
+from woodpecker.kafka.topics.replicas import Placement
 from woodpecker.kafka.wire.cluster_api import (
     ClusterBroker,
     DescribeClusterRequest,

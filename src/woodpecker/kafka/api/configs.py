@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from woodpecker.kafka import share_settings
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.broker_configs import LOG_RETENTION, broker_settings, configure_brokers
 from woodpecker.kafka.api.share_configs import check_changes, configure_group, group_settings
 from woodpecker.kafka.api.topics import (
@@ -13,16 +13,17 @@ from woodpecker.kafka.api.topics import (
     warn_of_caveats,
 )
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.described_settings import (
+from woodpecker.kafka.groups import share_settings
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.topics.described_settings import (
     DEFAULT,
     OF_CLUSTER,
     OF_GROUP,
     described,
     described_topic,
 )
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.replicas import check_copies, own_mode
-from woodpecker.kafka.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
+from woodpecker.kafka.topics.replicas import check_copies, own_mode
+from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
@@ -39,7 +40,6 @@ from woodpecker.kafka.wire.topics_api import (
     SettingResponse,
     SettingSynonym,
 )
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.group_access import (
     GROUPS_AT_ONCE,
     GroupAccess,
@@ -19,15 +20,15 @@ from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
 from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
+from woodpecker.kafka.groups.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.locality import LeaderZones
 from woodpecker.kafka.groups.subscriptions import by_topic
+from woodpecker.kafka.groups.topic_matching import LOOKUP_WAIT_S, matcher
 from woodpecker.kafka.groups.values import MEMBERS_MAX
 from woodpecker.kafka.ports import KafkaRefusal, is_name
-from woodpecker.kafka.topic_ids import topic_id, vcid_in
-from woodpecker.kafka.topic_matching import LOOKUP_WAIT_S, matcher
+from woodpecker.kafka.topics.topic_ids import topic_id, vcid_in
 from woodpecker.kafka.wire.consumer_groups_api import (
     Assignment,
     ConsumerDescribeRequest,
@@ -41,7 +42,6 @@ from woodpecker.kafka.wire.consumer_groups_api import (
     TopicPartitions,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
 from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedTopic, Partition

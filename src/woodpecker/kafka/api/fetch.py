@@ -1,6 +1,6 @@
 """Handles Fetch, which responds once there is enough data or the client's wait is over.
 
-Only partitions that have changed are read, and only their topics are decoded. ``idle_partitions.py``
+Only partitions that have changed are read, and only their topics are decoded. ``fetch/idle_partitions.py``
 has the responses for the others.
 A waiting Fetch keeps the batches that it has read, and counts them as delivered when it responds.
 
@@ -20,15 +20,15 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from woodpecker.codec.kafka_records import head_with
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.kafka.api.login import check, is_admitted, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
+from woodpecker.kafka.connection.request_costs import kind_of_fetch
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.fetch_session import FetchSession
-from woodpecker.kafka.idle_partitions import AtEnd, Watched
+from woodpecker.kafka.fetch.fetch_session import FetchSession
+from woodpecker.kafka.fetch.idle_partitions import AtEnd, Watched
 from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition, Partitions
-from woodpecker.kafka.request_costs import kind_of_fetch
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -40,8 +40,8 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.tables import encode, packer
 from woodpecker.kafka.wire.varints import NO_TAGS, varint
-from woodpecker.runtime.scheduler import Kind
 from woodpecker.streaming.auth.read_rates import Rates
+from woodpecker.streaming.codec.kafka_records import head_with
 from woodpecker.streaming.core.access.permissions import Action
 
 FLEXIBLE_VERSION, TOPIC_ID_VERSION = 12, 13

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, topic_error
@@ -12,8 +13,8 @@ from woodpecker.kafka.api.login import check, note, permissions_of, refusal
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
+from woodpecker.kafka.groups.coordinator import RunningGroup
 from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase
@@ -33,7 +34,6 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
 )
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group
 

@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from math import inf
 
-from woodpecker.codec.kafka_records import (
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.runtime.work_budget import WorkBudget
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.api.refusals import batch_error_of
+from woodpecker.kafka.ports import BatchRules, KafkaRefusal
+from woodpecker.kafka.topics.topic_settings import BEFORE_MS
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
     BatchHead,
     Defect,
@@ -18,14 +26,6 @@ from woodpecker.codec.kafka_records import (
     check_records,
     refusal_of,
 )
-from woodpecker.errors import Corrupt
-from woodpecker.kafka.api.refusals import batch_error_of
-from woodpecker.kafka.ports import BatchRules, KafkaRefusal
-from woodpecker.kafka.topic_settings import BEFORE_MS
-from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
-from woodpecker.runtime.work_budget import WorkBudget
 
 NO_TIME = -1
 # A response names at most this many records of a batch, which may have millions.

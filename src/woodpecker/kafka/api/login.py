@@ -17,9 +17,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from woodpecker.core.scram import HASHES
-from woodpecker.host.sockets import is_loopback
-from woodpecker.kafka.connection import HangUp, Last
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.security.scram import HASHES
+from woodpecker.kafka.connection.connection import HangUp, Last
 from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER, OBJECTION, read_first

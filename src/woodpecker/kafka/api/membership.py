@@ -7,14 +7,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, check_newcomer
 from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     Coordinator,
@@ -32,7 +33,6 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.members import MatchedTopic
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, sees_offsets, topic_error
 from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.topics_by_id import visible_topics
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.topic_ids import topic_id
+from woodpecker.kafka.topics.topic_ids import topic_id
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FetchedGroup,
@@ -21,8 +23,6 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetFetchRequest,
     OffsetFetchResponse,
 )
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.leader_epochs import committed_epoch
 from woodpecker.streaming.core.groups.records import Committed

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.login import note, open_partition
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal, Partition
@@ -27,7 +28,6 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.leader_epochs import end_of_deleted
 

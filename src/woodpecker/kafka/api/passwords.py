@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.api.access_changes import change_rules, wait_until_known
 from woodpecker.kafka.api.login import about_users, check, note
-from woodpecker.kafka.connection import Last
+from woodpecker.kafka.connection.connection import Last
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import passwords_api as wire

@@ -16,21 +16,13 @@ from typing import Any
 
 from msgspec import Struct, structs
 
-from woodpecker.codec.kafka_records import (
-    TRANSACTIONAL,
-    BadBatch,
-    BatchHead,
-    Defect,
-    check,
-    read_head,
-    with_append_time,
-)
 from woodpecker.kafka.api import login
 from woodpecker.kafka.api.inspection import RECORD_ERRORS_MAX_COUNT, FaultyRecords, Inspector
 from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
 from woodpecker.kafka.api.transactions import transactions_for
-from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.connection.connection import HangUp
+from woodpecker.kafka.connection.produce_calls import DURABLE, Envelope, ProduceCall
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.outcomes import BatchOutcome
 from woodpecker.kafka.ports import (
@@ -40,8 +32,7 @@ from woodpecker.kafka.ports import (
     Partition,
     is_name,
 )
-from woodpecker.kafka.produce_calls import DURABLE, Envelope, ProduceCall
-from woodpecker.kafka.topic_settings import MAX_BYTES
+from woodpecker.kafka.topics.topic_settings import MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import write_response
 from woodpecker.kafka.wire.records_api import (
@@ -51,6 +42,15 @@ from woodpecker.kafka.wire.records_api import (
     RecordError,
 )
 from woodpecker.kafka.wire.tables import Part
+from woodpecker.streaming.codec.kafka_records import (
+    TRANSACTIONAL,
+    BadBatch,
+    BatchHead,
+    Defect,
+    check,
+    read_head,
+    with_append_time,
+)
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.offsets import comes_after

@@ -1,18 +1,19 @@
 """Handles AlterPartitionReassignments, ListPartitionReassignments and ElectLeaders.
 
 The coordinator places whole logs, so a client cannot move a partition. A reassignment can only
-change the replication factor that a topic reports (``kafka/replicas.py``), which takes no time.
+change the replication factor that a topic reports (``kafka/topics/replicas.py``), which takes no time.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.topics import TOPICS_AT_ONCE
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.replicas import MAX_FACTOR, Placement, check_copies, own_mode
+from woodpecker.kafka.topics.replicas import MAX_FACTOR, Placement, check_copies, own_mode
 from woodpecker.kafka.wire.cluster_api import TopicPartitions
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.replicas_api import (
@@ -29,7 +30,6 @@ from woodpecker.kafka.wire.replicas_api import (
     ReassignmentResponse,
     TopicElections,
 )
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 
 PREFERRED = 0  # a type of election

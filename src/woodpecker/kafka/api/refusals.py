@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from woodpecker.codec.kafka_records import BadBatch, Defect
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import BadBatch, Defect
 
 # Java's consumer handles only a few errors in a Fetch and fails on any other (FetchCollector).
 _IN_FETCH = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api import share_groups
 from woodpecker.kafka.api.group_access import (
     GROUPS_AT_ONCE,
@@ -15,14 +16,13 @@ from woodpecker.kafka.api.group_access import (
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.share_coordinator import RunningShareGroup
 from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.share_coordinator import RunningShareGroup
 from woodpecker.kafka.share_ports import QueueProgress
-from woodpecker.kafka.topic_ids import topic_id
+from woodpecker.kafka.topics.topic_ids import topic_id
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.share import DeleteShareGroup
 

@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.fetch import ANSWER_MAX_BYTES, WAIT_MAX_MS, count_consumer
 from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.share_session import Key, Owner, ShareSession, dispositions_of
 from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.share_ports import Queues, SharedPartition
-from woodpecker.kafka.share_session import Key, Owner, ShareSession, dispositions_of
-from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
+from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.grants import ANYBODY
 from woodpecker.streaming.core.access.permissions import Action
 

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.group_access import (
     GROUPS_AT_ONCE,
     GroupAccess,
@@ -20,13 +21,13 @@ from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
 from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
+from woodpecker.kafka.groups.share_coordinator import RunningShareGroup
+from woodpecker.kafka.groups.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase
 from woodpecker.kafka.ports import KafkaRefusal, is_name
-from woodpecker.kafka.share_coordinator import RunningShareGroup
 from woodpecker.kafka.share_ports import Queues
-from woodpecker.kafka.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
-from woodpecker.kafka.topic_ids import topic_id
+from woodpecker.kafka.topics.topic_ids import topic_id
 from woodpecker.kafka.wire.consumer_groups_api import (
     Assignment,
     NamedAssignment,
@@ -42,7 +43,6 @@ from woodpecker.kafka.wire.share_groups_api import (
     ShareHeartbeatRequest,
     ShareHeartbeatResponse,
 )
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic

@@ -8,25 +8,26 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
-from woodpecker.core.text import counted
-from woodpecker.kafka import topic_settings
+from woodpecker.base.runtime.waves import in_waves
+from woodpecker.base.text import counted
 from woodpecker.kafka.api.broker_configs import default_retention
 from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
 from woodpecker.kafka.api.operations import cluster_operations, topic_operations
-from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.described_settings import described_topic
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
-from woodpecker.kafka.replicas import (
+from woodpecker.kafka.topics import topic_settings
+from woodpecker.kafka.topics.described_settings import described_topic
+from woodpecker.kafka.topics.replicas import (
     Placement,
     check_copies,
     check_replicas,
     declared_factor,
     own_mode,
 )
-from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
+from woodpecker.kafka.topics.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.kafka.wire.topics_api import (
@@ -54,7 +55,6 @@ from woodpecker.kafka.wire.topics_api import (
     PartitionCursor,
     TopicToDelete,
 )
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED

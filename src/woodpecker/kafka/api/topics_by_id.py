@@ -15,7 +15,7 @@ from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import note, refusal
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic
-from woodpecker.kafka.topic_ids import FOREIGN, Identified, topic_id, vcid_in
+from woodpecker.kafka.topics.topic_ids import FOREIGN, Identified, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access.permissions import Action
 

@@ -9,18 +9,18 @@ from collections.abc import Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.groups.topic_matching import matcher
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState
-from woodpecker.kafka.topic_matching import matcher
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.encoded import Encoded
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import Part, writer
-from woodpecker.runtime.waves import in_pool
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId

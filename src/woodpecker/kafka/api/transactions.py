@@ -10,17 +10,17 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
 from woodpecker.kafka.api.group_access import check_newcomer
 from woodpecker.kafka.api.login import check, check_group, note, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
-from woodpecker.kafka.connection import HangUp
+from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.groups.records import Committed

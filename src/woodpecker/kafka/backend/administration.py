@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.replicas import FACTOR
+from woodpecker.kafka.topics.replicas import FACTOR
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.features import TOO_LOW_FOR_MODES
 from woodpecker.streaming.node.service import StreamingNode

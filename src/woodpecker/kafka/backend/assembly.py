@@ -6,8 +6,6 @@ import functools
 import math
 from contextlib import AsyncExitStack
 
-from woodpecker.client.space import LogSpace
-from woodpecker.core.ids import Kind
 from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.brokers import FRESH_MS
 from woodpecker.kafka.backend.groups import LedGroups
@@ -16,9 +14,11 @@ from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
+from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import Brokers, RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
-from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.groups.coordinator import GroupCoordinator
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.client.connection.moves import FirstLeaders, Moves
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member

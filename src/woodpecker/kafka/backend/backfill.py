@@ -14,8 +14,8 @@ from itertools import count
 
 from msgspec import structs
 
+from woodpecker.base.runtime.retry import delay_ms
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.retry import delay_ms
 from woodpecker.streaming.core.offsets import BackwardCount
 from woodpecker.streaming.core.read.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.base.runtime.shared import SharedQuestions
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.kafka.context import BrokerAddress
-from woodpecker.runtime.shared import SharedQuestions
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.client.environment import Environment

@@ -15,13 +15,13 @@ from itertools import islice
 
 from msgspec import Struct, field
 
-from woodpecker.codec.kafka_markers import commit_marker
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.native import packing
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.catch_up import CatchUpPace
+from woodpecker.kafka.fetch.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.codec.kafka_markers import commit_marker
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs

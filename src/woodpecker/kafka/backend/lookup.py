@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.core.ids import check_name
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
@@ -14,7 +14,7 @@ from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core import records, refusals
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs, epochs_of
 from woodpecker.streaming.core.refusals import Refusal

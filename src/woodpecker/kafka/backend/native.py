@@ -7,8 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 
-from woodpecker.codec.kafka_records import BROADCAST_EPOCH, Packer, Record, with_producer_epoch
 from woodpecker.streaming.codec.broadcast_origin import has_origin
+from woodpecker.streaming.codec.kafka_records import (
+    BROADCAST_EPOCH,
+    Packer,
+    Record,
+    with_producer_epoch,
+)
 from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import TOMBSTONE, is_tombstone
 from woodpecker.streaming.frames import Messages

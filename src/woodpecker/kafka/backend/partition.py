@@ -7,14 +7,14 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
-from woodpecker.codec.kafka_records import BatchHead, OpenBatch, read_head, valid_time
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender, Sent
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.catch_up import CatchUpPace
+from woodpecker.kafka.fetch.catch_up import CatchUpPace
 from woodpecker.kafka.ports import (
     BatchRules,
     Connection,
@@ -25,10 +25,10 @@ from woodpecker.kafka.ports import (
     StoredBatch,
     TimedOffset,
 )
-from woodpecker.kafka.topic_settings import batch_rules
+from woodpecker.kafka.topics.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates
+from woodpecker.streaming.codec.kafka_records import BatchHead, OpenBatch, read_head, valid_time
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
@@ -13,9 +14,7 @@ from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
-from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.share_ports import QueueProgress
-from woodpecker.kafka.share_settings import (
+from woodpecker.kafka.groups.share_settings import (
     DELIVERY_LIMIT,
     EARLIEST,
     ISOLATION,
@@ -24,8 +23,9 @@ from woodpecker.kafka.share_settings import (
     READ_COMMITTED,
     value_of,
 )
+from woodpecker.kafka.ports import KafkaRefusal, Topic
+from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout

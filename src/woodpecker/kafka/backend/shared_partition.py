@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 
-from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.refusals import refused
 from woodpecker.kafka.ports import KafkaRefusal
@@ -14,6 +13,7 @@ from woodpecker.kafka.share_ports import Taken
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
+from woodpecker.streaming.codec.kafka_records import head_with
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs
 from woodpecker.streaming.core.queues.records import Disposition

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import SEQUENCES

@@ -20,6 +20,7 @@ from dataclasses import field, replace
 
 from msgspec import Struct, structs
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.groups.assignors import Target, assign
 from woodpecker.kafka.groups.locality import LeaderZones, newer_zones
 from woodpecker.kafka.groups.topic_changes import (
@@ -31,7 +32,6 @@ from woodpecker.kafka.groups.topic_changes import (
 )
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Leave, Tick
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups.members import (
     AWAY,
     ConsumerGroup,

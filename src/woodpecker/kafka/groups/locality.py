@@ -9,7 +9,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from itertools import zip_longest
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups.members import Partition
 
 

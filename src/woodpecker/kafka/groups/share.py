@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 from woodpecker.kafka.groups.consumer import JOIN, Consumers
+from woodpecker.kafka.groups.share_settings import EARLIEST
 from woodpecker.kafka.groups.subscriptions import as_classic
 from woodpecker.kafka.groups.values import LiveGroup
-from woodpecker.kafka.share_settings import EARLIEST
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic, Partition
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.groups.records import Group as StoredGroup

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.wire import acls_api as acls
 from woodpecker.kafka.wire import cluster_api as cluster
 from woodpecker.kafka.wire import consumer_groups_api as consumers
@@ -20,7 +21,6 @@ from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.features import (
     CONSUMER_PROTOCOL,
     KAFKA_ADMIN_VERSIONS,

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.wire.encoded import Encoded, Rows, UsualTopics
 from woodpecker.kafka.wire.varints import (
     ELEMENTS_MAX,
@@ -26,7 +27,6 @@ from woodpecker.kafka.wire.varints import (
     skip_tags,
     varint,
 )
-from woodpecker.lazy_dataclasses import dataclass
 
 TEXT_MAX_BYTES = 0x7FFF  # as in Kafka, so that every text fits into the older versions too
 

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import MISSING, field, fields, replace
 from typing import Annotated, Any, TypeVar, Union, dataclass_transform
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.wire.encoded import Part as Part  # noqa: PLC0414  offered here
 from woodpecker.kafka.wire.generator import (
     Array,
@@ -29,7 +30,6 @@ from woodpecker.kafka.wire.generator import (
     generate_writer,
 )
 from woodpecker.kafka.wire.varints import Malformed as Malformed  # noqa: PLC0414  offered here
-from woodpecker.lazy_dataclasses import dataclass
 
 T = TypeVar("T")
 

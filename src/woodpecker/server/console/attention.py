@@ -6,9 +6,9 @@ import shlex
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from woodpecker.core.durability import Protection, protection_of
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.log.rules.durability import Protection, protection_of
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.server.console.disk_notices import disk_notices, slowed_text

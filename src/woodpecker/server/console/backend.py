@@ -10,12 +10,11 @@ from typing import Any, TypeVar
 from prometheus_client import CollectorRegistry
 
 from woodpecker.app.streaming import access_of
-from woodpecker.client.client import Client
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
-from woodpecker.schemas.registry import SchemaRegistry
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.security.credentials import Access
+from woodpecker.log.client import Client
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.history import Recorder
 from woodpecker.server.console.login import AccessPolicy, Authenticator
@@ -23,6 +22,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
+from woodpecker.tables.schemas.registry import SchemaRegistry
 
 CLUSTER_MS = 1_000.0
 RULES_MS = 2_000.0

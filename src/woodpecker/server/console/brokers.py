@@ -7,16 +7,16 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from woodpecker.app.streaming import access_of, kafka_addresses, make_dialer
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.security.keyring import Keyring
+from woodpecker.base.security.tls import client_context
 from woodpecker.errors import Unavailable
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.rpc.tls import client_context
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import visiting_user
 from woodpecker.streaming.store_proof import of_other_stores
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.client import Login
+    from woodpecker.kafka.admin.client import Login
 
 PROVEN_MS = 60_000.0
 
@@ -41,7 +41,7 @@ async def brokers_of(backend: Backend) -> Brokers | None:
     if not members:
         return None
     try:
-        from woodpecker.kafka.client import logins_of  # noqa: PLC0415  an extra
+        from woodpecker.kafka.admin.client import logins_of  # noqa: PLC0415  an extra
     except ImportError as error:
         raise Unavailable(f"the extra kafka is not installed here: {error}") from error
     keyring = Keyring(backend.view.access, backend.runtime)

@@ -9,9 +9,9 @@ import shlex
 from collections.abc import Sequence
 
 from woodpecker.app.positions import partition_of, place_of, start_of
-from woodpecker.core.ids import check_name
-from woodpecker.core.text import counted
+from woodpecker.base.text import counted
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
+from woodpecker.log.rules.ids import check_name
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
 from woodpecker.server.console.backend import READ_ONLY, Backend

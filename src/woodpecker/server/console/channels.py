@@ -8,7 +8,7 @@ from dataclasses import asdict
 from math import ceil
 
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
-from woodpecker.kafka.topic_settings import SETTINGS, Effect, caveats_of
+from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend

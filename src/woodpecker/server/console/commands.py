@@ -7,8 +7,8 @@ import os
 import sys
 from collections.abc import Sequence
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Unavailable
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.server.console.backend import View
 
 LIMIT_S = 25.0

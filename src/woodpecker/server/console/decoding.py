@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Collection
 from functools import lru_cache
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.schemas.decoder import Decoder, Undecodable, schema_id_of
-from woodpecker.schemas.registry import RegistryClient, SchemaRegistry
 from woodpecker.server.console.login import Authenticator
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.tables.schemas.decoder import Decoder, Undecodable, schema_id_of
+from woodpecker.tables.schemas.registry import RegistryClient, SchemaRegistry
 
 WAIT_S = 2.5
 RETRY_MS = 10_000.0

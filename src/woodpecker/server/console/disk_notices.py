@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from woodpecker.core.disk_space import PLANNED_SHARE, limits_fit
-from woodpecker.core.text import first_few
+from woodpecker.base.text import first_few
+from woodpecker.log.rules.disk_space import PLANNED_SHARE, limits_fit
 from woodpecker.server.console.answers import Need
 from woodpecker.streaming.core.cluster.disks import capacity_of, disks_of
 from woodpecker.streaming.frames import DiskStatus, PchannelStatus

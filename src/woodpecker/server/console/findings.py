@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from woodpecker.core.durability import writable_journals
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import NodeRecord as JournalRecord
-from woodpecker.core.recovery_holds import RecoveryHold
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.durability import writable_journals
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import NodeRecord as JournalRecord
+from woodpecker.log.rules.recovery_holds import RecoveryHold
 from woodpecker.server.console.answers import Need
 from woodpecker.server.console.attention import NOTICE, PROBLEM, by_level, mode_needs, needs_of
 from woodpecker.server.console.health_notices import silent_journals

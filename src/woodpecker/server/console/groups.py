@@ -11,7 +11,7 @@ from woodpecker.server.console.brokers import brokers_of
 from woodpecker.server.console.login import visiting_user
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, TopicPartition
+    from woodpecker.kafka.admin.group_admin import GroupAdmin, GroupFacts, TopicPartition
 
 SHARED_MS = 2_000.0
 
@@ -26,7 +26,7 @@ async def admin_of(backend: Backend) -> GroupAdmin | None:
     found = await brokers_of(backend)
     if found is None:
         return None
-    from woodpecker.kafka.group_admin import GroupAdmin  # noqa: PLC0415  an extra
+    from woodpecker.kafka.admin.group_admin import GroupAdmin  # noqa: PLC0415  an extra
 
     return GroupAdmin(found.addresses, tls=found.tls, logins=found.logins)
 

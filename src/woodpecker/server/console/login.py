@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
 from woodpecker.streaming.core.access.callers import caller_text
 from woodpecker.streaming.core.access.permissions import Action

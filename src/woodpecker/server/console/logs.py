@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from woodpecker.client.environment import Environment
-from woodpecker.client.kept import on_kept
-from woodpecker.core.manifest import Manifest, Segment
-from woodpecker.core.service_logs import may_be_used
 from woodpecker.errors import NotFound, OutOfRange
+from woodpecker.log.environment import Environment
+from woodpecker.log.rules.manifest import Manifest, Segment
+from woodpecker.log.rules.service_logs import may_be_used
+from woodpecker.log.upkeep.kept import on_kept
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Listing, Named, ReadingLog
 from woodpecker.server.console.backend import Backend

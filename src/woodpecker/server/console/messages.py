@@ -13,10 +13,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.work_budget import TURN_WORK
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.work_budget import TURN_WORK
-from woodpecker.schemas.decoder import Undecodable, schema_id_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
@@ -24,6 +23,7 @@ from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.streaming.client.channel import Channel, consume_last, consume_parts
 from woodpecker.streaming.client.messages import Message, TickSignal, id_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.tables.schemas.decoder import Undecodable, schema_id_of
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
 FINISH_MS = 3_000.0  # after that, to finish the range that is being read

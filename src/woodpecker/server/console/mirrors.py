@@ -7,9 +7,9 @@ import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from woodpecker.core.text import first_few
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.base.text import first_few
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.waves import in_pool
 from woodpecker.server.console.answers import Mirror, Need
 from woodpecker.server.console.attention import NOTICE, PROBLEM, span_text
 from woodpecker.streaming.client.cluster.mirrors import Mirrors

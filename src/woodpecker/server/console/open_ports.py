@@ -8,12 +8,12 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 
 from woodpecker.app.dialing import make_dialer
-from woodpecker.client.client import Client
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access, parse_address
+from woodpecker.base.security.tls import NEEDS_CERTIFICATE, client_context, why_refused
 from woodpecker.errors import WoodpeckerError
-from woodpecker.host.sockets import is_loopback
-from woodpecker.rpc.credentials import Access, parse_address
-from woodpecker.rpc.tls import NEEDS_CERTIFICATE, client_context, why_refused
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.log.client import Client
 from woodpecker.server.console.answers import Need
 from woodpecker.server.console.attention import PROBLEM, open_to_all
 from woodpecker.streaming.client.cluster.admin import AdminClient
@@ -70,7 +70,7 @@ async def _kafka_without_certificates(
     known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
     if known is None:
         return ""
-    from woodpecker.kafka.client import KafkaClient  # noqa: PLC0415  rarely needed
+    from woodpecker.kafka.admin.client import KafkaClient  # noqa: PLC0415  rarely needed
     from woodpecker.kafka.wire.topics_api import MetadataRequest  # noqa: PLC0415  rarely needed
 
     stranger = replace(access, tls_cert=None, tls_key=None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.runtime.scheduler import Kind
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.server.console.answers import Need
 from woodpecker.streaming.requests import ClusterState
 

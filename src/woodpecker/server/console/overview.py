@@ -11,14 +11,14 @@ from dataclasses import asdict
 from prometheus_client import CollectorRegistry
 
 from woodpecker import __version__
-from woodpecker.client.client import Client
-from woodpecker.core.costs import is_billed
-from woodpecker.core.durability import kind_written, writable_journals
-from woodpecker.core.ids import Kind
-from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
-from woodpecker.metadata.last_backup import load_last_backup
-from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.log.client import Client
+from woodpecker.log.metadata.last_backup import load_last_backup
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.durability import kind_written, writable_journals
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked

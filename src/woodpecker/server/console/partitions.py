@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import OfPartitions
 from woodpecker.server.console.backend import Backend

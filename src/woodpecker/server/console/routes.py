@@ -9,7 +9,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.server.console import (
     answers,
     asked,

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
 from woodpecker.app.times import HINT
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend

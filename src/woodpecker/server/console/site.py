@@ -14,7 +14,9 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Conflict,
     InvalidRequest,
@@ -24,9 +26,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.server.console import origin_check
 from woodpecker.server.console.answers import Change, Error, Problem, Tail
 from woodpecker.server.console.backend import Backend, View

@@ -8,11 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.app.dialing import access_of
-from woodpecker.app.repair.holds import find_holds
-from woodpecker.client.client import Client
+from woodpecker.base.runtime.waves import both
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import WoodpeckerError
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.waves import both
+from woodpecker.log.client import Client
 from woodpecker.server.console.answers import Need
 from woodpecker.server.console.findings import Survey
 from woodpecker.server.console.open_ports import open_ports
@@ -20,6 +19,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import published_prefixes
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.stamps import stamps_of
+from woodpecker.tools.repair.holds import find_holds
 
 STAMPS_S = 5
 

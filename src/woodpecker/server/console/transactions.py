@@ -37,7 +37,7 @@ async def _look(backend: Backend) -> Transactions:
     brokers = await brokers_of(backend)
     if brokers is None:
         return Transactions(transactions=[])
-    from woodpecker.kafka.transaction_admin import TransactionAdmin  # noqa: PLC0415  an extra
+    from woodpecker.kafka.admin.transaction_admin import TransactionAdmin  # noqa: PLC0415  an extra
 
     async with TransactionAdmin(brokers.addresses, tls=brokers.tls, logins=brokers.logins) as admin:
         found = await admin.all()

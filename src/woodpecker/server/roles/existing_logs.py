@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from woodpecker.client.client import Client
-from woodpecker.core.ids import Kind
 from woodpecker.errors import NotFound
+from woodpecker.log.client import Client
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.member import FIRST_LOG

@@ -1,4 +1,4 @@
-"""Joins a cluster by finding live processes and a free name. ``core/joining.py`` has the rules."""
+"""Joins a cluster by finding live processes and a free name. ``streaming/core/cluster/joining.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -10,9 +10,17 @@ from pathlib import Path
 
 from woodpecker import __version__
 from woodpecker.app.client import cluster_of
-from woodpecker.client.client import Client
-from woodpecker.codec import keys
-from woodpecker.core.joining import (
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.security.credentials import parse_address
+from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.log.client import Client
+from woodpecker.log.formats import keys
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.metadata.proofs import is_written
+from woodpecker.log.rules.membership import Sighting, looked
+from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.coordinator.context import Refuses
+from woodpecker.streaming.core.cluster.joining import (
     Answer,
     Manner,
     MemberPresence,
@@ -20,14 +28,6 @@ from woodpecker.core.joining import (
     obstacle,
     standing,
 )
-from woodpecker.core.membership import Sighting, looked
-from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.proofs import is_written
-from woodpecker.rpc.credentials import parse_address
-from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.coordinator.context import Refuses
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import WatchStatus

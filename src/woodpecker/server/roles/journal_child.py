@@ -16,9 +16,9 @@ from urllib.error import HTTPError
 
 import msgspec
 
-from woodpecker.host.direct_http import open_directly
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.server.child import Child
 
 PROGRAM = "woodpecker.cli.journal"

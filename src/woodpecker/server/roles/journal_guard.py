@@ -10,9 +10,9 @@ import logging
 
 from woodpecker.app.dialing import access_of
 from woodpecker.app.store.marker import store_id_in
-from woodpecker.client.client import Client
 from woodpecker.errors import WoodpeckerError
-from woodpecker.rpc.tcp_server import TcpServer
+from woodpecker.log.client import Client
+from woodpecker.log.rpc.tcp_server import TcpServer
 from woodpecker.streaming.codec.records import ACCESS, FEATURES
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.journals import demands_secret

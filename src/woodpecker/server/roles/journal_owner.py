@@ -9,13 +9,13 @@ from pathlib import Path
 from woodpecker.app.client import open_objects
 from woodpecker.app.store.marker import store_at
 from woodpecker.app.store.urls import as_url
-from woodpecker.codec.records import StoreMarker, decode_store_marker, encode_store_marker
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.logstore.disk import Disk
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.replay import IDENTITY, is_unused
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.formats.records import StoreMarker, decode_store_marker, encode_store_marker
+from woodpecker.log.journal.disk import Disk
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.replay import IDENTITY, is_unused
+from woodpecker.log.storage.url import parse_store_url
 
 OWNER = "store-id"
 ADVICE = "correct --store, or give an empty --dir if the store is new or restored from a backup"

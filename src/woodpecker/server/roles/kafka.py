@@ -11,15 +11,14 @@ from typing import Any
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.credentials import ANY_HOST, Access, parse_address
+from woodpecker.base.security.tls import lasting_context, server_context
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.server import KafkaServer, Listener
-from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
-from woodpecker.rpc.tls import lasting_context, server_context
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.process import Process
 from woodpecker.server.roles.handover import hand_over
 from woodpecker.server.roles.streaming import StreamingRole
@@ -27,6 +26,7 @@ from woodpecker.server.roles.streaming_settings import (
     DEFAULT,
     KafkaSettings,
 )
+from woodpecker.streaming.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 

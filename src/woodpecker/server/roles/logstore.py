@@ -17,31 +17,37 @@ import woodpecker
 from woodpecker.app.client import cluster_of
 from woodpecker.app.store.marker import store_at
 from woodpecker.app.store.urls import public_metadata_url, public_store_url
-from woodpecker.client.environment import Environment
-from woodpecker.core.costs import is_billed
-from woodpecker.core.disk_stalls import DiskProgress, sampled
-from woodpecker.core.ids import check_name
-from woodpecker.core.membership import Load, NodeState
-from woodpecker.core.node_disk import Progress
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.credentials import (
+    ANY_HOST,
+    SCHEME,
+    Access,
+    make_access,
+    parse_address,
+)
+from woodpecker.base.security.tls import warn_if_unlisted
 from woodpecker.errors import Conflict, InvalidRequest
-from woodpecker.host.home import expanded
-from woodpecker.host.sockets import is_loopback
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.logstore.disk_files import DirectoryDisk
-from woodpecker.logstore.maintenance import NodeMaintenance
-from woodpecker.logstore.metrics import StatusCollector
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.replay import disk_boot
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.node_session import NodeSession
-from woodpecker.rpc.credentials import ANY_HOST, SCHEME, Access, make_access, parse_address
-from woodpecker.rpc.settings import WireSettings
-from woodpecker.rpc.tcp import bind
-from woodpecker.rpc.tcp_server import TcpServer
-from woodpecker.rpc.tls import warn_if_unlisted
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.environment import Environment
+from woodpecker.log.journal.disk_files import DirectoryDisk
+from woodpecker.log.journal.maintenance import NodeMaintenance
+from woodpecker.log.journal.metrics import StatusCollector
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.replay import disk_boot
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.rpc.settings import WireSettings
+from woodpecker.log.rpc.tcp import bind
+from woodpecker.log.rpc.tcp_server import TcpServer
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.disk_stalls import DiskProgress, sampled
+from woodpecker.log.rules.ids import check_name
+from woodpecker.log.rules.membership import Load, NodeState
+from woodpecker.log.rules.node_disk import Progress
 from woodpecker.server.page_names import WrongLogin, credential_in
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.server.roles.journal_guard import JournalGuard

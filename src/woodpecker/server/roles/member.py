@@ -22,13 +22,13 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.registry import Collector
 
 from woodpecker.app.streaming import make_dialer
-from woodpecker.codec import records
-from woodpecker.core.joining import Manner
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.security.credentials import ANY_HOST, parse_address
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.server import Listener
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.logstore.replay import IDENTITY
-from woodpecker.rpc.credentials import ANY_HOST, parse_address
+from woodpecker.log.formats import records
+from woodpecker.log.journal.replay import IDENTITY
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.server import process
 from woodpecker.server.http import Site
 from woodpecker.server.memory import journal_within, memory_of
@@ -47,7 +47,7 @@ from woodpecker.server.roles.streaming import (
 )
 from woodpecker.server.roles.streaming_settings import DEFAULT, ProcessSettings
 from woodpecker.server.roles.workers import WorkersRole
-from woodpecker.storage.url import parse_store_url
+from woodpecker.streaming.core.cluster.joining import Manner
 from woodpecker.streaming.settings import DEFAULTS
 
 AUTO = "auto"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.server.process import Process
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.service import Coordinator

@@ -25,11 +25,11 @@ from prometheus_client.registry import Collector
 from woodpecker.app.client import cluster_of, open_objects
 from woodpecker.app.store.marker import store_at
 from woodpecker.app.streaming import make_dialer
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.security.credentials import parse_address
+from woodpecker.base.security.tls import own_certificate_problem
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.direct_http import open_directly
-from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.rpc.credentials import parse_address
-from woodpecker.rpc.tls import own_certificate_problem
+from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.server.process import Process
 from woodpecker.server.roles.streaming import keyring_of
 from woodpecker.server.roles.streaming_settings import ProcessSettings

@@ -12,22 +12,20 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.registry import Collector
 
 from woodpecker.app.streaming import HOW_TO_GET_GRPC, access_of, make_dialer
-from woodpecker.core.costs import is_billed
-from woodpecker.core.joining import Manner
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.forks import import_grpc
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.security.credentials import Access, parse_address
+from woodpecker.base.security.keyring import Keyring
+from woodpecker.base.security.tls import warn_if_unlisted
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.brokers import withdraw
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.base import MetadataStore
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.rules.costs import is_billed
 from woodpecker.observability.levels import Level, Levels
 from woodpecker.observability.names import Gauge
-from woodpecker.rpc.credentials import Access, parse_address
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.rpc.tls import warn_if_unlisted
-from woodpecker.runtime.forks import import_grpc
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
-from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
 from woodpecker.server.buffers import keep_buffers
 from woodpecker.server.console.login import UsersOnly
@@ -58,6 +56,7 @@ from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.coordinator.context import never
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.cluster.joining import Manner
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.issuers import IssuerRecords
@@ -70,6 +69,7 @@ from woodpecker.streaming.store_proof import ProvenDialer, of_other_stores
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.nearby import NearbyDialer
+from woodpecker.tables.schemas.registry import SchemaRegistry
 
 if TYPE_CHECKING:
     from woodpecker.server.console.backend import View

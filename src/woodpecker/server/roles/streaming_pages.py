@@ -14,8 +14,8 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from woodpecker.host.buffer_pool import BUFFERS
-from woodpecker.runtime.scheduler import Scheduler
+from woodpecker.base.host.buffer_pool import BUFFERS
+from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.tokens import Verdict

@@ -8,22 +8,22 @@ from dataclasses import field, fields, replace
 from typing import Any
 
 from woodpecker.app.store.urls import as_url
-from woodpecker.core.costs import is_billed
-from woodpecker.core.ids import check_name
+from woodpecker.base.host.machine import usable_cores
+from woodpecker.base.host.memory import available_bytes
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.security.credentials import ANY_HOST, Access, make_access, parse_address
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.machine import usable_cores
-from woodpecker.host.memory import available_bytes
-from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import Listener, parse_listener
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
-from woodpecker.schemas.registry import SchemaRegistry, configured
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.ids import check_name
 from woodpecker.server.console.origin_check import parse_hosts
 from woodpecker.server.process import has_http_tls, is_on
 from woodpecker.streaming.auth import issuer, issuer_settings
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.tables.schemas.registry import SchemaRegistry, configured
 
 # Each worker has an interpreter of its own, and on a bucket it adds a busy log to the bill.
 AUTO_MOST_WORKERS, AUTO_WORKER_BYTES = 8, 512 << 20

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.cluster.load_reports import PastRebalance
 from woodpecker.streaming.core.cluster.workers import member_of

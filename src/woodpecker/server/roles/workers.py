@@ -16,9 +16,9 @@ import msgspec
 from prometheus_client import CollectorRegistry
 from prometheus_client.registry import Collector
 
+from woodpecker.base.security.credentials import parse_address
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.server import Listener
-from woodpecker.rpc.credentials import parse_address
 from woodpecker.server.child import Child
 from woodpecker.server.process import Process
 from woodpecker.server.roles.kafka import KafkaRole

@@ -12,13 +12,13 @@ from collections import deque
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.client.client import Client
-from woodpecker.client.writer import LogWriter
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
+from woodpecker.log.client import Client
+from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.refusals import Seldom
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.access.events import Event, written
 
 PREFIX = "audit."

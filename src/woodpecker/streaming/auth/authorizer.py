@@ -18,10 +18,13 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from woodpecker.core import passes
-from woodpecker.core.ids import MAX_NAME_CHARS
-from woodpecker.core.passes import BadPass, SigningKey
-from woodpecker.core.scram import (
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.security import passes
+from woodpecker.base.security.keyring import Keyring
+from woodpecker.base.security.passes import BadPass, SigningKey
+from woodpecker.base.security.scram import (
     HASHES,
     ITERATIONS,
     Challenge,
@@ -32,10 +35,7 @@ from woodpecker.core.scram import (
     salted,
     stored_of,
 )
-from woodpecker.host.sockets import is_loopback
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.acls import Resource
@@ -152,7 +152,7 @@ def on_behalf_of_caller() -> Iterator[None]:
 class Authorizer:
     """Authenticates the callers of one process and checks their permissions.
 
-    A caller proves their identity with a request signature in the headers (``core/passes.py``), the
+    A caller proves their identity with a request signature in the headers (``base/security/passes.py``), the
     token of the cluster, SCRAM, a plain key or an OAuth token on a private connection, or a client
     certificate. Use it on one event loop.
 

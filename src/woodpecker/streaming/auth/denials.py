@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Right, Who
 from woodpecker.streaming.core.access.names import GROUP

@@ -15,13 +15,13 @@ from urllib.request import Request, getproxies, proxy_bypass, url2pathname
 
 import msgspec
 
-from woodpecker.core.text import decode_text
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.home import expanded
+from woodpecker.base.host.pem import CERTIFICATE, openssl_file
+from woodpecker.base.host.sockets import is_loopback
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import decode_text
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.home import expanded
-from woodpecker.host.pem import CERTIFICATE, openssl_file
-from woodpecker.host.sockets import is_loopback
-from woodpecker.lazy_dataclasses import dataclass
 
 DISCOVERY = "/.well-known/openid-configuration"
 TIMEOUT_S = 5.0

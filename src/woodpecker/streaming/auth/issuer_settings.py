@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.storage.url import nearest
+from woodpecker.log.storage.url import nearest
 from woodpecker.streaming.auth import issuer
 from woodpecker.streaming.auth.issuer import IssuerSettings
 from woodpecker.streaming.core.access.names import LABEL

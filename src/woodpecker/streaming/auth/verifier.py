@@ -9,10 +9,10 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.thread_starts import in_thread
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.thread_starts import in_thread
 from woodpecker.streaming.auth.issuer import IssuerSettings, fetch_keys
 from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, invalid
 from woodpecker.streaming.core.access.unmatched import token_prefixes

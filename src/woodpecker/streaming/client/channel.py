@@ -7,20 +7,10 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from woodpecker.arrow import (
-    DecodeFunction,
-    InferRows,
-    OnError,
-    OnUnknownField,
-    PayloadForm,
-    require_pyarrow,
-)
-from woodpecker.core.invalid_option import InvalidOption
-from woodpecker.core.reading import absolute
+from woodpecker.base.invalid_option import InvalidOption
+from woodpecker.base.runtime.opening import Opening
 from woodpecker.errors import InvalidRequest
-from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
-from woodpecker.iceberg.core.gaps import allowed_kinds
-from woodpecker.runtime.opening import Opening
+from woodpecker.log.rules.reading import absolute
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -60,19 +50,29 @@ from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.tables.arrow import (
+    DecodeFunction,
+    InferRows,
+    OnError,
+    OnUnknownField,
+    PayloadForm,
+    require_pyarrow,
+)
+from woodpecker.tables.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
+from woodpecker.tables.iceberg.core.gaps import allowed_kinds
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.schemas import SchemaInput
-    from woodpecker.arrow.stream import ArrowStream
-    from woodpecker.client.log import Log
-    from woodpecker.client.replica_base import StateFunctions, UseFile
-    from woodpecker.iceberg.catalogs import CatalogInput
-    from woodpecker.schemas.registry import SchemaRegistry
+    from woodpecker.log.handle import Log
+    from woodpecker.log.replicas.replica_base import StateFunctions, UseFile
     from woodpecker.streaming.client.replicas.replica import (
         ApplyList,
         ChannelReplica,
         ReplicaOptions,
     )
+    from woodpecker.tables.arrow.schemas import SchemaInput
+    from woodpecker.tables.arrow.stream import ArrowStream
+    from woodpecker.tables.iceberg.catalogs import CatalogInput
+    from woodpecker.tables.schemas.registry import SchemaRegistry
 
 
 class Channel(ChannelAdmin):
@@ -375,7 +375,7 @@ class Channel(ChannelAdmin):
             Unavailable: The service or the store was unreachable for a minute.
         """
         # Programs that only send or consume need not load the client of plain logs.
-        from woodpecker.client.replica_base import StateFunctions  # noqa: PLC0415  see above
+        from woodpecker.log.replicas.replica_base import StateFunctions  # noqa: PLC0415  see above
         from woodpecker.streaming.client.replicas import replica  # noqa: PLC0415  see above
 
         options = replica.ReplicaOptions(
@@ -414,8 +414,8 @@ class Channel(ChannelAdmin):
         registry is unreachable.
         """
         require_pyarrow()
-        from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
         from woodpecker.streaming.client.read import arrow_source  # noqa: PLC0415  so does this
+        from woodpecker.tables.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
 
         form = payloads.Form(
             payload=payload,
@@ -489,9 +489,9 @@ class Channel(ChannelAdmin):
             Unavailable: Something cannot be reached at the start, or repeatedly with ``once``.
         """
         require_pyiceberg()
-        from woodpecker.arrow.payloads import Form  # noqa: PLC0415  it imports pyarrow
-        from woodpecker.iceberg import options, run  # noqa: PLC0415  these import pyiceberg
         from woodpecker.streaming.client.read import iceberg_source  # noqa: PLC0415  and pyarrow
+        from woodpecker.tables.arrow.payloads import Form  # noqa: PLC0415  it imports pyarrow
+        from woodpecker.tables.iceberg import options, run  # noqa: PLC0415  these import pyiceberg
 
         if not self._layout.is_whole:
             raise InvalidRequest("a table takes a whole channel: open it without a partition")

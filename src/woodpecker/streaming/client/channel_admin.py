@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.runtime.waves import together
+from woodpecker.base.runtime.waves import together
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Self
 
-from woodpecker.core.ids import check_name
+from woodpecker.base.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.base.runtime.senders import closing_after, raise_if
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -15,9 +17,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unconfirmed,
 )
-from woodpecker.runtime.runtime import Runtime, SystemRuntime
-from woodpecker.runtime.senders import closing_after, raise_if
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.broadcasts import send_broadcast
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.connection.calls import ask_coordinator

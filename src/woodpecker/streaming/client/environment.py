@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import field
 
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.senders import Senders
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.senders import Senders
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.settings import StreamSettings

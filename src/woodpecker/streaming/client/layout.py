@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.connection.calls import (
     ask_coordinator,
     ask_if_reachable,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.core.ids import check_name
 from woodpecker.errors import NotFound
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name, topic_if_first

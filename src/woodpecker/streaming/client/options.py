@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from woodpecker.core.invalid_option import using_option
+from woodpecker.base.invalid_option import using_option
 from woodpecker.errors import InvalidRequest
 
 

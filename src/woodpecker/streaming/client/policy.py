@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels import topic_policy
 from woodpecker.streaming.core.channels.modes import CHOICES, MODE, MODES
 from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected

@@ -10,8 +10,8 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm

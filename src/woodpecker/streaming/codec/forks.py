@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec import to_builtins
 from msgspec.json import Decoder
 
-from woodpecker.codec import envelope
-from woodpecker.codec.block import Buffer
+from woodpecker.log.formats import envelope
+from woodpecker.log.formats.block import Buffer
 from woodpecker.streaming.core.backup.history import Fork
 
 KIND = "fork"

@@ -12,8 +12,8 @@ from array import array
 import msgspec
 from xxhash import xxh3_128
 
-from woodpecker.codec.compression import ZSTD, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats.compression import ZSTD, compress, decompress
 from woodpecker.streaming.core.read.marks import Marks, Part
 
 MAGIC = b"WPSO"

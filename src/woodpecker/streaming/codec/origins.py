@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.json import Decoder
 
-from woodpecker.codec import envelope
-from woodpecker.codec.block import Buffer
+from woodpecker.log.formats import envelope
+from woodpecker.log.formats.block import Buffer
 from woodpecker.streaming.core.splits.layout import Split
 
 # This is both the name of the object and the kind in its envelope.

@@ -1,7 +1,7 @@
 """Records of the service in the metadata store: their keys, and their bytes.
 
 A key knows the class of its record, so what is read through it is typed. The bytes are in the envelope of
-all records (woodpecker/codec/envelope.py), under kinds of their own.
+all records (woodpecker/log/formats/envelope.py), under kinds of their own.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec.json import Decoder
 
-from woodpecker.codec import envelope, keys
-from woodpecker.codec.records import RestoreRecord
-from woodpecker.core.ids import check_name
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.formats import envelope, keys
+from woodpecker.log.formats.records import RestoreRecord
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog

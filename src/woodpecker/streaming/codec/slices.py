@@ -21,8 +21,8 @@ import msgspec
 from msgspec import Struct, structs
 from xxhash import xxh3_64, xxh3_64_intdigest
 
-from woodpecker.codec.compression import NONE, Buffer, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.log.formats.compression import NONE, Buffer, compress, decompress
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.message_columns import STEP_VALUES, WORK_VALUES, PackedProperties

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.write.ticks import ALIGN_TICKS

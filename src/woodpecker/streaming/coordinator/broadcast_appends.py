@@ -7,8 +7,8 @@ import logging
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 
+from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs

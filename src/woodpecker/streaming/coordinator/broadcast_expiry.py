@@ -12,10 +12,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from woodpecker.base.runtime.shared import SharedCall
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, WoodpeckerError
-from woodpecker.metadata.base import ANY_VERSION
-from woodpecker.runtime.shared import SharedCall
-from woodpecker.runtime.waves import in_pool
+from woodpecker.log.metadata.base import ANY_VERSION
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_EXPIRIES, BROADCAST_KEYS, Key
 from woodpecker.streaming.coordinator.context import CoordinatorContext

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from woodpecker.runtime.shared import SharedCall
+from woodpecker.base.runtime.shared import SharedCall
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels import broadcasts

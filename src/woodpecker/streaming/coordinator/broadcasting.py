@@ -12,12 +12,12 @@ from functools import partial
 from itertools import compress, takewhile
 from typing import Any
 
-from woodpecker.core.ids import check_name
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.shared import SharedQuestions
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.shared import SharedQuestions
-from woodpecker.runtime.waves import in_waves
+from woodpecker.log.rules.ids import check_name
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNELS
 from woodpecker.streaming.coordinator.broadcast_appends import BroadcastAppends, Outcome

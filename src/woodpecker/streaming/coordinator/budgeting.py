@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.channels.modes import is_restored

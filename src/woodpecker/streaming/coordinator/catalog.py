@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from weakref import WeakValueDictionary
 
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.shared import SharedCall
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import Unavailable, WoodpeckerError
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.shared import SharedCall
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList

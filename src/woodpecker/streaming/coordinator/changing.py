@@ -14,11 +14,11 @@ from dataclasses import replace
 from functools import partial
 from weakref import WeakValueDictionary
 
-from woodpecker.core.ids import check_name
-from woodpecker.core.store_errors import StoreRefused
-from woodpecker.core.text import counted
+from woodpecker.base.runtime.waves import in_waves, together
+from woodpecker.base.text import counted
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.waves import in_waves, together
+from woodpecker.log.rules.ids import check_name
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.coordinator.aligning import align_ticks
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext

@@ -12,9 +12,9 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.waves import in_waves, together
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.waves import in_waves, together
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
 
-from woodpecker.core.membership import NodeRecord as JournalRecord
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.log.rules.membership import NodeRecord as JournalRecord
 from woodpecker.observability.base import Observer
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords

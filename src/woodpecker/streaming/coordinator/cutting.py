@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.runtime.waves import together
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.records import CUT
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.owners import PATIENCE_MS, Owners

@@ -11,8 +11,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.splits.slots import Cession

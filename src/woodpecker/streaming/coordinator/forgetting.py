@@ -6,8 +6,8 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Conflict, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import LOOK_MS, Membership
 from woodpecker.streaming.core.cluster import forgetting

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.runtime.waves import in_pool
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE
 from woodpecker.streaming.core.records import VchannelRecord

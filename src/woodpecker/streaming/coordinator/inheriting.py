@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from woodpecker.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming import requests
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.owners import Owners

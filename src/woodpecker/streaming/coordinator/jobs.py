@@ -8,10 +8,10 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 
 _log = logging.getLogger("woodpecker.streaming")

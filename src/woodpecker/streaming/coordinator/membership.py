@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
+from woodpecker.base.runtime.retry import Backoff
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs

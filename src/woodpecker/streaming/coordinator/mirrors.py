@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.core.text import counted
-from woodpecker.runtime.waves import together
+from woodpecker.base.runtime.waves import together
+from woodpecker.base.text import counted
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
 from woodpecker.streaming.core.features import MIRRORS, REVERTS, needs_level

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from woodpecker.runtime.retry import Backoff
+from woodpecker.base.runtime.retry import Backoff
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

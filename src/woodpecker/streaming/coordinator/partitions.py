@@ -11,12 +11,12 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TypeVar
 
-from woodpecker.core.ids import MAX_NAME_CHARS, check_name
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Account, Kind, Scheduler
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import in_pool, in_waves
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import in_pool, in_waves
+from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.channels.modes import mode_attributes
 from woodpecker.streaming.core.cluster.placement import remaining

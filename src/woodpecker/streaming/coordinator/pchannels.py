@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.waves import together
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.modes import MOST_PINNED, pin_of, pinned_names

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
-from woodpecker.core.text import counted
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.text import counted
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.coordinator.pchannels import Pchannels

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming.codec.policy import encode_policy
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE

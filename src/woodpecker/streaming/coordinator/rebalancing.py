@@ -9,10 +9,10 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog

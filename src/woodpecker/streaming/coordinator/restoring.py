@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from woodpecker.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import RESTORED_LOGS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE

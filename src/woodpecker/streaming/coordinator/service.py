@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar, cast
 
-from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
-from woodpecker.core.staleness import StaleMetadata
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -23,11 +23,11 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.metadata.base import MetadataStore
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.rules.membership import GAP_LIMIT_MS, Sighting, looked
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Scheduler
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.coordinator.context import (

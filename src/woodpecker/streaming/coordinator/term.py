@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.observability.names import Gauge
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import Committed, Generation

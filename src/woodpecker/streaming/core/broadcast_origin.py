@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Properties
 
 # The first property of a broadcast's message, which holds its origin [C826].

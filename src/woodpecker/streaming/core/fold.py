@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import field, fields
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.archive.kept import left, written
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy

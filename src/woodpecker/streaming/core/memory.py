@@ -26,7 +26,7 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Generic, NamedTuple, TypeVar
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 Waiter = TypeVar("Waiter")
 Holder = TypeVar("Holder")

@@ -19,7 +19,7 @@
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
 ``meta/cut``              backup.cut.CutRecord
 ``meta/stamp``            backup.stamps.StampRecord
-``meta/restore``          woodpecker.codec.records.RestoreRecord
+``meta/restore``          woodpecker.log.formats.records.RestoreRecord
 ``meta/issuers/<hash>``   access.tokens.KeptKeys
 ``meta/channels/head``    CatalogHead
 ``meta/channels/<n>.<s>`` CatalogPage
@@ -30,7 +30,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

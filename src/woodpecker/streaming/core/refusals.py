@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 NOBODY = "nobody"  # the ``Refusal.reason`` when no connection could be made
 LOGIN_OVER = "login over"  # the ``Refusal.reason`` when a token is refused and cannot be renewed

@@ -8,8 +8,8 @@ from itertools import repeat, starmap
 from reprlib import repr as brief
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
 
 Properties = tuple[tuple[bytes, bytes], ...]
 

@@ -8,11 +8,11 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.core.passes import KEY_BYTES, SALT_BYTES, key_text
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.passes import KEY_BYTES, SALT_BYTES, key_text
 from woodpecker.errors import InvalidRequest, NotFound, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules

@@ -13,10 +13,10 @@ from dataclasses import replace
 from itertools import count
 from typing import TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import SharedCall
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import SharedCall
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import (
     CATALOG_HEAD,
     MAX_RECORD_BYTES,

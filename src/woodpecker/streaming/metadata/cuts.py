@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import CUT
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.metadata.store import Seen, StreamRecords

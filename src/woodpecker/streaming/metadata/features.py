@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES, PCHANNELS
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
 from woodpecker.streaming.core.features import AUTOSCALING, FIRST, LEVEL, first_level, too_old

@@ -1,6 +1,6 @@
 """The heartbeat of a streaming node or coordinator.
 
-If the store has leases (``metadata/presence.py``), a heartbeat reads the record and writes nothing.
+If the store has leases (``log/metadata/presence.py``), a heartbeat reads the record and writes nothing.
 If each write costs money, heartbeats are rare, and the record says so. Members of the first release
 would take both for silence, so every heartbeat is written until the feature level has been raised.
 """
@@ -11,9 +11,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from woodpecker.metadata.beats import Heartbeat
-from woodpecker.metadata.presence import Presence
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.log.metadata.beats import Heartbeat
+from woodpecker.log.metadata.presence import Presence
 from woodpecker.streaming.codec.records import Key, alive
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.features import find_level

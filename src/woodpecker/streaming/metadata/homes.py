@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.metadata.stamps import Stamps

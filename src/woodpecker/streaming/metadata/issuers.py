@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import issuer_keys
 from woodpecker.streaming.core.access.tokens import KeptKeys, keys_to_keep
 from woodpecker.streaming.metadata.store import StreamRecords

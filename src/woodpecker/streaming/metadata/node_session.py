@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.codec import keys
-from woodpecker.codec.records import decode_node, decode_store_marker
-from woodpecker.core.membership import NodeState
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, Unavailable
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.formats import keys
+from woodpecker.log.formats.records import decode_node, decode_store_marker
+from woodpecker.log.rules.membership import NodeState
 from woodpecker.streaming.codec.records import FEATURES, KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.forgetting import Affiliation, obstacle_to_return
 from woodpecker.streaming.core.cluster.workers import INFIX, member_of, split_name

@@ -7,17 +7,17 @@ import logging
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 
-from woodpecker.client.environment import Environment
-from woodpecker.codec.records import digest_of
-from woodpecker.core.costs import is_billed
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, Corrupt, NotFound, Unavailable, WoodpeckerError
+from woodpecker.log.environment import Environment
+from woodpecker.log.formats.records import digest_of
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.storage.creating import ensure_object
 from woodpecker.observability.levels import Level
 from woodpecker.observability.visible import log_visibly
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.waves import in_pool
-from woodpecker.storage.creating import ensure_object
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup import notes

@@ -15,9 +15,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeVar
 
+from woodpecker.base.host.life_lock import LifeLock
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Conflict
-from woodpecker.host.life_lock import LifeLock
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, NODES, Key
 from woodpecker.streaming.core.cluster import election
 from woodpecker.streaming.core.records import NodeRecord

@@ -9,9 +9,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.client.environment import Environment
-from woodpecker.core.costs import is_billed
-from woodpecker.core.staleness import RESTORE_MS, StaleMetadata, stale_error
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import SharedCall
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -19,11 +20,10 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import SharedCall
-from woodpecker.runtime.waves import together
-from woodpecker.storage.base import ObjectStore
+from woodpecker.log.environment import Environment
+from woodpecker.log.rules.costs import is_billed
+from woodpecker.log.rules.staleness import RESTORE_MS, StaleMetadata, stale_error
+from woodpecker.log.storage.base import ObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS, STAMP
 from woodpecker.streaming.core.backup.stamps import (
     PREFIX,

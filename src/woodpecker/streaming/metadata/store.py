@@ -1,6 +1,6 @@
 """The typed view of the service's records.
 
-Every change is a compare-and-swap (``metadata/cas.py``), decided by its effect [L6].
+Every change is a compare-and-swap (``log/metadata/cas.py``), decided by its effect [L6].
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Generic, TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import (
     Corrupt,
     InvalidRequest,
     WoodpeckerError,
 )
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.base import MetadataStore
-from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.metadata.base import MetadataStore
+from woodpecker.log.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.codec.records import Key, Table
 

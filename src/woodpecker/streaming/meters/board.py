@@ -6,7 +6,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.node.leader import PchannelLeader
 
 OTHERS = "(others)"  # no topic can have this name

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns

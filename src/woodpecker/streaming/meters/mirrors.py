@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.mirror.health import decode, stop_reason_of
 from woodpecker.streaming.meters.board import Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader

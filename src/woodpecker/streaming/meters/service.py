@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.groups import GroupMeter
 from woodpecker.streaming.meters.mirrors import MirrorMeter

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from woodpecker.iceberg.core import reports
-from woodpecker.iceberg.core.names import table_of
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.meters.board import Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.partition_ends import topic_of
+from woodpecker.tables.iceberg.core import reports
+from woodpecker.tables.iceberg.core.names import table_of
 
 _Readings = tuple[Counter[Labels], Counter[Labels], Counter[Labels]]
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.meters.board import OTHERS, Board, Labels, Turns, shown_as
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -8,12 +8,12 @@ from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from weakref import WeakKeyDictionary
 
-from woodpecker.client.pacer import Pacer
-from woodpecker.client.writer import pacer_of
-from woodpecker.core.costs import MONTH_S, RequestPrices
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.log.rules.costs import MONTH_S, RequestPrices
+from woodpecker.log.write.pacer import Pacer
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming.core.cluster.bill import (
     Bill,
     Pacing,

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.cluster.election import NOBODY
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport

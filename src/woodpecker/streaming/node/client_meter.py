@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from woodpecker.runtime.scheduler import Kind
+from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.streaming.core.cluster.client_load import (
     ClientLoad,
     LogClients,

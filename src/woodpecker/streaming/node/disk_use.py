@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.client.disks import Disks
-from woodpecker.client.space import LogSpace
-from woodpecker.core import disk_space
-from woodpecker.core.disk_space import DiskSpace, PartlyDead, Room
-from woodpecker.core.ids import Kind
-from woodpecker.core.space import Layout
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import NotWritten
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.rules import disk_space
+from woodpecker.log.rules.disk_space import DiskSpace, PartlyDead, Room
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.space import Layout
+from woodpecker.log.upkeep.disks import Disks
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.fold import Fold
@@ -23,7 +23,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 
 class NodeDisks:
-    """Measures each disk once for all logs of a node, and applies ``core/disk_space.py`` to it.
+    """Measures each disk once for all logs of a node, and applies ``log/rules/disk_space.py`` to it.
 
     A node cannot see the logs of its member's other workers, and takes them to be like its own.
     """

@@ -1,12 +1,12 @@
-"""Lets the journals prove a read point, by the rules of ``core/journal_proofs.py``."""
+"""Lets the journals prove a read point, by the rules of ``log/rules/journal_proofs.py``."""
 
 from __future__ import annotations
 
 import logging
 
-from woodpecker.client.space import LogSpace
-from woodpecker.client.writer import LogWriter
-from woodpecker.core import journal_proofs as rules
+from woodpecker.log.rules import journal_proofs as rules
+from woodpecker.log.upkeep.space import LogSpace
+from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.features import JOURNAL_PROOFS
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader

@@ -1,7 +1,7 @@
 """The budget of memory of a node and its Kafka port. ``core/memory.py`` has the rules.
 
 Clients' requests and responses take a ``Reservation``. Background work uses ``reserve``.
-Transfers never wait: they borrow what is free in their part, through ``host/memory.py``.
+Transfers never wait: they borrow what is free in their part, through ``base/host/memory.py``.
 The caches of ``read/tail.py`` get the rest. ``stalls.py`` takes memory back from stalled clients.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import count
 
-from woodpecker.host.buffer_pool import BufferPool
+from woodpecker.base.host.buffer_pool import BufferPool
 from woodpecker.streaming.core import memory as rules
 from woodpecker.streaming.core.memory import (
     LightLine,

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.node.relay import Relay
 from woodpecker.streaming.requests import ScopeSubscription

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import Any
 
 from woodpecker import Log, LogWriter
-from woodpecker.client.retry_budget import Patience
-from woodpecker.client.space import LogSpace
-from woodpecker.core.staleness import StaleMetadata, stale_error
+from woodpecker.base.host.garbage import GARBAGE
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -23,11 +23,11 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.host.garbage import GARBAGE
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.read.retry_budget import Patience
+from woodpecker.log.rules.staleness import StaleMetadata, stale_error
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.observability import names
 from woodpecker.observability.names import Counter, Histogram
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.cluster import owner as machine

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 from msgspec import Struct
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Quota, Rules, possible_topic, quotas_of
 from woodpecker.streaming.core.access.quotas import (

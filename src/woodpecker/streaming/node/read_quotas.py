@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.read_rates import Rates, ReadRate
 from woodpecker.streaming.core.access.grants import Rules, possible_topic, quotas_of

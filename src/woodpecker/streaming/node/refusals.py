@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -14,6 +13,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 _CLASSES: tuple[tuple[type[WoodpeckerError], ErrorCode], ...] = (

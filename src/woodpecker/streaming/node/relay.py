@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -11,7 +11,7 @@ from functools import partial
 from math import inf
 from typing import Generic, TypeVar
 
-from woodpecker.runtime.scheduler import Account, Kind
+from woodpecker.base.runtime.scheduler import Account, Kind
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import Closed, Moved
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer

@@ -9,12 +9,12 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from woodpecker import Client, __version__
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import WoodpeckerError
-from woodpecker.metadata.base import MetadataStore
+from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only

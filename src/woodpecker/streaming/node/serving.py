@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from woodpecker import Log
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import OutOfRange
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body

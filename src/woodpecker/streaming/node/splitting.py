@@ -8,15 +8,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from woodpecker.client.continuation import create_continuation, is_unused_continuation
-from woodpecker.client.deletion import delete_log
-from woodpecker.client.environment import Environment
-from woodpecker.client.retention import drop_trimmed
-from woodpecker.client.sealing import seal_log
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, Unavailable, WoodpeckerError
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import together
+from woodpecker.log.continuation import create_continuation, is_unused_continuation
+from woodpecker.log.environment import Environment
+from woodpecker.log.upkeep.deletion import delete_log
+from woodpecker.log.upkeep.retention import drop_trimmed
+from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.streaming.codec.origins import ORIGIN, encode_origin
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.cluster.owner import SplitState

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.overload import (

@@ -7,10 +7,10 @@ from contextlib import suppress
 from itertools import cycle
 from typing import Any
 
-from woodpecker.codec import keys
+from woodpecker.base.runtime.tasks import TaskSet, mark_error_seen
 from woodpecker.errors import AlreadyExists, Conflict, Unavailable, WoodpeckerError
-from woodpecker.metadata.base import NO_VERSION
-from woodpecker.runtime.tasks import TaskSet, mark_error_seen
+from woodpecker.log.formats import keys
+from woodpecker.log.metadata.base import NO_VERSION
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.cluster.health import HealthReport
 from woodpecker.streaming.node.leader import NodeContext

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 
 MOST_JUMP_US = 60_000_000  # a larger step between two readings counts as a jump
 SETTLED_US = 5_000_000  # the time that coordinators need to learn of a jump

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
@@ -310,7 +310,7 @@ class Prove(Request["Proven"]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proven:
-    """What ``core/proofs.py`` calls a proof: a token that was just written to the store of that process."""
+    """What ``log/rules/proofs.py`` calls a proof: a token that was just written to the store of that process."""
 
     process: str
     token: str

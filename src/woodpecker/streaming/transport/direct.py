@@ -14,8 +14,8 @@ from contextlib import suppress
 from struct import Struct
 from typing import cast
 
-from woodpecker.host.buffer_pool import BUFFERS
-from woodpecker.host.sockets import keep_alive, unsent_bytes
+from woodpecker.base.host.buffer_pool import BUFFERS
+from woodpecker.base.host.sockets import keep_alive, unsent_bytes
 from woodpecker.streaming.core.memory import SMALL_BYTES
 from woodpecker.streaming.ports import FrameMemory
 

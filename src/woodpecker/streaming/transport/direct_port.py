@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.thread_starts import in_thread, patiently
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context, lasting_context, server_context
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context, lasting_context, server_context
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.thread_starts import in_thread, patiently
 from woodpecker.streaming.transport.direct import FLOOD_BYTES, Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings

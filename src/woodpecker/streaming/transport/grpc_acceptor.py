@@ -1,7 +1,7 @@
 """Makes a gRPC server that accepts many calls in one iteration of the event loop.
 
 grpc.aio asks its core for one call at a time, which takes up to four iterations, and it handles only
-one event per iteration on average (see ``runtime/grpc_wakeups.py``). On a busy server, calls then
+one event per iteration on average (see ``base/runtime/grpc_wakeups.py``). On a busy server, calls then
 expire in the backlog, and their retries keep it full. gRPC has no option for either, so this module
 uses its private methods. Any version may change those, so ``grpc_trial.py`` imports and tries it
 before a server relies on it.
@@ -23,14 +23,14 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from woodpecker.runtime.grpc_wakeups import drain_grpc_wakeups
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.grpc_wakeups import drain_grpc_wakeups
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.transport.grpc_settings import Options
 
 AT_ONCE = 32
 
 _cygrpc: Any = import_module("grpc._cython.cygrpc")
-# A later import might find the program's copy of gRPC instead of ours (``runtime/forks.py``).
+# A later import might find the program's copy of gRPC instead of ours (``base/runtime/forks.py``).
 _server: Any = import_module("grpc.aio._server")
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import grpc
 
+from woodpecker.base.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.tls import client_context, server_context, state_of
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.tls import client_context, server_context, state_of
 
 HEADER = "authorization"
 INNER = "wp-inner"  # the caller is a member, which has already authorized its own client

@@ -13,7 +13,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
-from woodpecker.runtime.work_budget import TURN_WORK
+from woodpecker.base.runtime.work_budget import TURN_WORK
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.steps import at_once
 

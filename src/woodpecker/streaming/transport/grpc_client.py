@@ -14,17 +14,17 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError
 
+from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
+from woodpecker.base.runtime.grpc_wakeups import drain_grpc_wakeups
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.keyring import Keyring
+from woodpecker.base.security.tls import speaks_tls, state_of, why_refused
+from woodpecker.base.security.tokens import TokenFunction, check_private, issuer_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.observability.levels import Level
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
-from woodpecker.rpc.tokens import TokenFunction, check_private, issuer_of
-from woodpecker.runtime.forks import keep_after_fork, use_threads_of
-from woodpecker.runtime.grpc_wakeups import drain_grpc_wakeups
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.auth.authorizer import ON_BEHALF
 from woodpecker.streaming.core.refusals import LOGIN_OVER, NOBODY, ErrorCode, Refusal, Refused

@@ -24,8 +24,8 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from msgspec import Struct, structs
 
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.work_budget import TURN_WORK
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.work_budget import TURN_WORK
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core import memory, refusals, values
 from woodpecker.streaming.core.cluster import health, put_budget

@@ -8,11 +8,11 @@ from urllib.parse import parse_qsl, urlencode
 import grpc
 import grpc.aio
 
-from woodpecker.core import passes
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.security import passes
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
 from woodpecker.streaming.core.access.callers import caller_of, caller_text
 from woodpecker.streaming.core.access.grants import MEMBER

@@ -15,7 +15,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.memory import SMALL_BYTES as UNRESERVED_BYTES
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.transport.direct import Direct

@@ -14,15 +14,15 @@ import grpc
 import grpc.aio
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
+from woodpecker.base.runtime.forks import keep_after_fork, use_threads_of
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
+from woodpecker.base.runtime.work_budget import WorkBudget
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest
 from woodpecker.observability.refusals import Refusals
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.forks import keep_after_fork, use_threads_of
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Principal
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 MIB = 1 << 20
 Options = tuple[tuple[str, int], ...]

@@ -8,10 +8,10 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.tokens import FixedToken, Issuer, TokenLogin, expiry_s
 from woodpecker.errors import Unavailable, WoodpeckerError
-from woodpecker.rpc.tokens import FixedToken, Issuer, TokenLogin, expiry_s
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 LOOK_MS = 500

@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from woodpecker.runtime.forks import use_threads_of
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.forks import use_threads_of
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.transport.grpc_settings import Options
 
 # The trial takes milliseconds, but a machine that is overloaded must not fail it.

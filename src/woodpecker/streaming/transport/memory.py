@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.auth.authorizer import INSIDE, ON_BEHALF, PRINCIPAL, Principal
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused

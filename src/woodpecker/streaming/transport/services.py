@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import ask_as, members_only
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

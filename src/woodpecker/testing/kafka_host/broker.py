@@ -8,13 +8,13 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import NamedTuple
 
 from woodpecker.app.client import connect
-from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka import topic_settings
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.local_port import HOST
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, StoredBatch, is_name
+from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming.standalone import Standalone
 from woodpecker.testing.kafka_host.options import Options
 from woodpecker.testing.servers.relay import Relay, listen_on

@@ -17,8 +17,8 @@ from typing import Any
 
 from msgspec import msgpack
 
+from woodpecker.base.host.machine import raise_open_files_limit
 from woodpecker.errors import Closed, WoodpeckerError
-from woodpecker.host.machine import raise_open_files_limit
 from woodpecker.testing.kafka_host.broker import Broker
 from woodpecker.testing.kafka_host.messages import HOST, LENGTH, READY, Call, Reply
 from woodpecker.testing.kafka_host.options import parse_options

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from woodpecker.host.programs import require_program
+from woodpecker.base.host.programs import require_program
 from woodpecker.testing.servers.process import LOOPBACK, Host, ServerProcess, free_port
 
 # It must neither look for updates nor serve its web console.

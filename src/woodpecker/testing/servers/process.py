@@ -16,10 +16,10 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 
+from woodpecker.base.host.direct_http import open_directly
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.host.sockets import is_loopback
 from woodpecker.errors import Unavailable
-from woodpecker.host.direct_http import open_directly
-from woodpecker.host.ports import free_port
-from woodpecker.host.sockets import is_loopback
 
 __all__ = ["LOOPBACK", "Host", "ServerProcess", "free_port", "wait_until_stopped"]
 

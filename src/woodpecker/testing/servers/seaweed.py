@@ -9,11 +9,11 @@ from pathlib import Path
 
 import aiohttp
 
+from woodpecker.base.host.programs import require_program, weed_alone
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import NotFound
-from woodpecker.host.programs import require_program, weed_alone
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.url import parse_store_url
+from woodpecker.log.storage.cloud import CloudObjectStore
+from woodpecker.log.storage.url import parse_store_url
 from woodpecker.testing.servers.process import (
     LOOPBACK,
     Host,

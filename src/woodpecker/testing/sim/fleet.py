@@ -12,16 +12,16 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
-from woodpecker.client.client import Client
-from woodpecker.codec.journal import RECORD_BYTES
-from woodpecker.core.manifest import Segment
-from woodpecker.core.membership import Load
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.logstore.maintenance import NodeMaintenance
-from woodpecker.logstore.node import Node
-from woodpecker.logstore.replay import disk_boot
-from woodpecker.logstore.settings import NodeSettings
-from woodpecker.metadata.node_session import NodeSession
+from woodpecker.log.client import Client
+from woodpecker.log.formats.journal import RECORD_BYTES
+from woodpecker.log.journal.maintenance import NodeMaintenance
+from woodpecker.log.journal.node import Node
+from woodpecker.log.journal.replay import disk_boot
+from woodpecker.log.journal.settings import NodeSettings
+from woodpecker.log.metadata.node_session import NodeSession
+from woodpecker.log.rules.manifest import Segment
+from woodpecker.log.rules.membership import Load
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.wire import WatchedHandler
 from woodpecker.testing.sim.world import Machine, World

@@ -6,9 +6,9 @@ import random
 from collections import Counter
 from typing import Literal
 
-from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown
-from woodpecker.storage.checksums import Checksum, WrongDigest
+from woodpecker.log.rules.store_errors import StoreRefused
+from woodpecker.log.storage.checksums import Checksum, WrongDigest
 
 Handling = Literal["checks", "ignores", "refuses", "refuses all digests", "fails"]
 HANDLINGS: tuple[Handling, ...] = ("checks", "ignores", "refuses", "refuses all digests", "fails")

@@ -23,7 +23,7 @@ SLOW_MS = (500.0, 15_000.0)
 
 
 class Ambush(Protocol):
-    """Waits for a request and strikes; see ``nemesis.py``."""
+    """Waits for a request and strikes; see ``tests/kit/sim/nemesis.py``."""
 
     def before(self, process: Process, what: str) -> None:
         """The process is about to send."""

@@ -16,14 +16,14 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from woodpecker.codec.compression import Buffer
-from woodpecker.codec.frames import Parser, encode
-from woodpecker.codec.messages import AnyMessage, Reply, Request, Welcome
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed, Corrupt, InvalidRequest, Unavailable
-from woodpecker.rpc.base import Answer, Handler, ResponseCallback
-from woodpecker.rpc.calls import Calls, waiting
-from woodpecker.rpc.dispatcher import Dispatcher, RequestLoad
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.formats.compression import Buffer
+from woodpecker.log.formats.frames import Parser, encode
+from woodpecker.log.formats.messages import AnyMessage, Reply, Request, Welcome
+from woodpecker.log.rpc.base import Answer, Handler, ResponseCallback
+from woodpecker.log.rpc.calls import Calls, waiting
+from woodpecker.log.rpc.dispatcher import Dispatcher, RequestLoad
 
 MAX_UNANSWERED_BYTES = 32 << 20
 DEAD_AFTER_MS = 10_000

@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from woodpecker.codec.block import parse_header
-from woodpecker.codec.messages import (
+from woodpecker.log.formats.block import parse_header
+from woodpecker.log.formats.messages import (
     Append,
     Appended,
     Blocks,
@@ -22,8 +22,8 @@ from woodpecker.codec.messages import (
     Stored,
     Voted,
 )
-from woodpecker.core.ids import NO_BLOCK
-from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.log.rules.ids import NO_BLOCK
+from woodpecker.log.rules.manifest import Manifest, Segment
 
 
 @dataclass(slots=True)

@@ -11,11 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.base import Buffer, Feature, ObjectInfo
-from woodpecker.storage.checksums import PROBE, Checksum, Checksums
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.log.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.log.storage.checksums import PROBE, Checksum, Checksums
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.line import Line, now
 from woodpecker.testing.sim.trace import kind_of, name_of

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Closed
-from woodpecker.metadata.base import Lease, Record
-from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
-from woodpecker.metadata.memory import MemoryMetadata
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.metadata.base import Lease, Record
+from woodpecker.log.metadata.lease import LeasesAsRecords, RecordLeases
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.testing.sim.line import Line, now
 from woodpecker.testing.sim.trace import kind_of, name_of, value_of
 from woodpecker.testing.sim.weather import READ_FAULTS, WRITE_FAULTS, Fault

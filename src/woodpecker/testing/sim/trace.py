@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.codec import endmark, keys, records
-from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.errors import WoodpeckerError
+from woodpecker.log.formats import endmark, keys, records
+from woodpecker.log.rules.manifest import Manifest, Segment
 
 LINE_CHARS = 240
 

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from woodpecker.client.client import Client
+from woodpecker.log.client import Client
 from woodpecker.testing.sim.loop import SimLoop, simulated_loop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault, Weather

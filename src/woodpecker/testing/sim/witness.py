@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from woodpecker.client.batch import Batch
-from woodpecker.codec import endmark, keys, records
-from woodpecker.codec.block import Block, parse_header
-from woodpecker.core.ids import Kind, State
-from woodpecker.core.manifest import End, Manifest, Segment
-from woodpecker.core.transitions import check
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.storage.memory import MemoryBucket
+from woodpecker.log.formats import endmark, keys, records
+from woodpecker.log.formats.block import Block, parse_header
+from woodpecker.log.read.batch import Batch
+from woodpecker.log.rules.ids import Kind, State
+from woodpecker.log.rules.manifest import End, Manifest, Segment
+from woodpecker.log.rules.transitions import check
+from woodpecker.log.storage.memory import MemoryBucket
 from woodpecker.testing.history import Began, Event, Seen
-from woodpecker.testing.internal.faults.payloads import item_of
+from woodpecker.testing.payloads import item_of
 from woodpecker.testing.sim.node_witness import NodeWitness
 
 GRAVE_MS = 30 * 86_400_000

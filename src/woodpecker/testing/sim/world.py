@@ -9,14 +9,14 @@ from collections.abc import Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from woodpecker.client.client import Client
-from woodpecker.core.ids import Kind
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.client import Client
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter as Count
 from woodpecker.observability.names import Event as Happening
 from woodpecker.observability.names import Span
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.checkers import Violation
 from woodpecker.testing.history import Event
 from woodpecker.testing.recorder import Recorder

@@ -11,8 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
-
-from woodpecker.testing.servers.certificates import Certificates
+from tests.kit.servers.certificates import Certificates
 
 TIMEOUT_S = 120
 

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from tests.combinations.day.clients.base import TIMEOUT_S, Client, Reason, Refused, position_text
 
-from woodpecker.host.direct_http import open_directly
+from woodpecker.base.host.direct_http import open_directly
 
 REASONS = {401: Reason.DENIED, 403: Reason.DENIED, 404: Reason.NOT_FOUND}
 UNAVAILABLE = 503

@@ -13,7 +13,7 @@ from multiprocessing import connection
 from tests.combinations.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 
 import woodpecker as wp
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 
 BY_KEY = {"shared": True, "ordered": "key"}
 REASONS = {

@@ -12,7 +12,7 @@ from tests.unit.streaming.oauth_kit import PODS, Issuer
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.metadata.issuers import IssuerRecords
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -10,13 +10,13 @@ import pytest
 from tests.compatibility.stores.level7.write_store import ignore
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.parts import Parts, restore_parts
-from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.codec.records import BROADCAST_EXPIRIES, BROADCAST_KEYS, broadcast
 from woodpecker.streaming.core.records import BroadcastKey
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.tools import backup
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.sources import DirectorySource
 
 SAMPLES = sorted(Path(__file__).parent.glob("*.tar.xz"))
 # The first sample was written before replicas, repeats of broadcasts and their stored terms.

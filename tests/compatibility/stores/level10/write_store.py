@@ -19,10 +19,10 @@ from tests.compatibility.stores.level7.write_store import anonymous, ignore
 from tests.compatibility.stores.level9.write_store import SETTINGS, until
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.parts import Parts, restore_parts
-from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.streaming import Standalone, standalone
+from woodpecker.tools import backup
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.sources import DirectorySource
 
 FORGED = b'{"id":1,"offset":1,"barrier":true,"partitions":[0]}'
 

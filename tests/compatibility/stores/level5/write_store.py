@@ -34,8 +34,8 @@ from typer.testing import CliRunner
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect
+from woodpecker.base.host.ports import free_port
 from woodpecker.cli.main import app
-from woodpecker.host.ports import free_port
 
 PASSWORD = "the password of billing"
 ODD = wp.Where(type="odd")

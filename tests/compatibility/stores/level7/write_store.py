@@ -13,10 +13,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.backup.parts import Parts, restore_parts
-from woodpecker.app.backup.sources import open_backup
 from woodpecker.streaming import Standalone
+from woodpecker.tools import backup
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.sources import open_backup
 
 
 def ignore(*_):

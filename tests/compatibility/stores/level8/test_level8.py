@@ -11,12 +11,12 @@ from tests.compatibility.stores.level7.write_store import ignore, send
 from tests.compatibility.stores.level8.write_store import CHOSEN, records_of
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.client.cursor import cursors_of
-from woodpecker.client.held_deletions import seeing_deleted
+from woodpecker.log.cursor import cursors_of
+from woodpecker.log.upkeep.held_deletions import seeing_deleted
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.codec.records import COUNTERS, KAFKA_BROKERS, NODES
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.tools import backup
 
 
 @pytest.fixture(params=sorted(Path(__file__).parent.glob("*.tar.xz")), ids=lambda path: path.name)

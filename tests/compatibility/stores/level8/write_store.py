@@ -20,10 +20,9 @@ from unittest.mock import patch
 from tests.compatibility.stores.level7.write_store import anonymous, ignore, send
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.codec.holds import encode_holders
-from woodpecker.core.holds import CURSOR, LASTS_MS
 from woodpecker.kafka.backend.brokers import BrokerList
+from woodpecker.log.formats.holds import encode_holders
+from woodpecker.log.rules.holds import CURSOR, LASTS_MS
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.member import Member, Roles
@@ -31,6 +30,7 @@ from woodpecker.streaming.metadata.features import record_chosen
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.tools import backup
 
 CHOSEN = 3
 

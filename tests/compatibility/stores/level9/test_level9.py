@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from tests.compatibility.stores.level7.write_store import ignore
 from tests.compatibility.stores.level9.write_store import COUNT, TRIMMED, is_joined, payload_of
+from tests.kit.faults.archive_kills import fold_of
 
 import woodpecker as wp
-from woodpecker.app import backup
 from woodpecker.streaming import Standalone
-from woodpecker.testing.internal.faults.archive_kills import fold_of
+from woodpecker.tools import backup
 
 
 @pytest.fixture(params=sorted(Path(__file__).parent.glob("*.tar.xz")), ids=lambda path: path.name)

@@ -18,8 +18,8 @@ from unittest.mock import patch
 from tests.compatibility.stores.level7.write_store import anonymous, ignore
 
 import woodpecker as wp
-from woodpecker.app import backup
 from woodpecker.streaming import Standalone, standalone
+from woodpecker.tools import backup
 
 COUNT, TRIMMED, BUILT_BYTES = 100, 7, 1_000
 SETTINGS = replace(
@@ -78,7 +78,7 @@ async def write(directory: Path) -> None:
         # The catalog names the store, and the sample should not name a temporary directory.
         store.environment.url = "s3://bucket/wal"
         # The joined objects are backed up as those of a gigabyte would be.
-        with patch("woodpecker.client.large_objects.LARGE_BYTES", 4 * BUILT_BYTES):
+        with patch("woodpecker.log.integrity.large_objects.LARGE_BYTES", 4 * BUILT_BYTES):
             await backup.back_up_to(store, place, ignore)
             await backup.back_up(store, directory / "backup", ignore)
 

@@ -14,13 +14,13 @@ from typing import Any
 from msgspec import Struct, structs
 
 import woodpecker as wp
-from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.streaming import Standalone, StreamingClient
+from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.metadata.store import StreamRecords
 
 PRODUCER = 77

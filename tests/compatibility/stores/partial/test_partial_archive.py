@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from tests.compatibility.stores.level7.write_store import ignore
 from tests.compatibility.stores.partial.write_store import ARCHIVED, COUNT, TRIMMED
+from tests.kit.faults.archive_kills import fold_of
 
 import woodpecker as wp
-from woodpecker.app import backup
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.core.archive.records import ChangeArchives
 from woodpecker.streaming.node.read.log_batch import pieces_of
-from woodpecker.testing.internal.faults.archive_kills import fold_of
+from woodpecker.tools import backup
 
 SAMPLES = sorted(Path(__file__).parent.glob("*.tar.xz"))
 

@@ -16,8 +16,8 @@ from tests.compatibility.stores.level7.write_store import anonymous, ignore
 from tests.compatibility.stores.level9.write_store import SETTINGS, until
 
 import woodpecker as wp
-from woodpecker.app import backup
 from woodpecker.streaming import Standalone, standalone
+from woodpecker.tools import backup
 
 TRIMMED, ARCHIVED, COUNT = 2, 5, 10
 

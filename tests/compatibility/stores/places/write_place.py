@@ -12,8 +12,8 @@ import tempfile
 from pathlib import Path
 
 import woodpecker as wp
-from woodpecker.app import backup
 from woodpecker.streaming import Standalone
+from woodpecker.tools import backup
 
 
 async def write(directory: Path) -> None:

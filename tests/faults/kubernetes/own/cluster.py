@@ -14,13 +14,13 @@ from pathlib import Path
 import msgspec
 from tests.faults.kubernetes.description import Description
 from tests.faults.surroundings import NEWEST
+from tests.kit.rig.report import say
+from tests.kit.rig.run import POLL_S, TIED
 from tests.processes import clean_env, running
 from tests.seeds import ROOT
 
+from woodpecker.base.host.programs import MADE
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.host.programs import MADE
-from woodpecker.testing.internal.rig.report import say
-from woodpecker.testing.internal.rig.run import POLL_S, TIED
 from woodpecker.testing.servers.minio import QUIET, MinioServer
 
 HERE, CACHE = Path(__file__).parent, cache_directory() / "kubernetes"

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
 import pytest
+from tests.unit.blocking.test_blocking_parity import blocking_client
 from tests.unit.streaming.client.test_shared import a_channel, a_town, fill, now
 from tests.unit.streaming.client.test_storms import NAMES
-from tests.unit.test_blocking_parity import blocking_client
 
 import woodpecker as wp
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.testing.virtual import on_virtual_time
 
 READERS = {

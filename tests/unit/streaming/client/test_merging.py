@@ -19,7 +19,7 @@ from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.grpc_frames import STREAMS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.services import StreamKind
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 CALLS = [[b"%d.%d" % (call, at) for at in range(1 + call % 3)] for call in range(60)]

@@ -14,11 +14,11 @@ from contextlib import asynccontextmanager, nullcontext
 from itertools import pairwise
 
 import pytest
+from tests.unit.blocking.test_blocking_parity import blocking_client
 from tests.unit.streaming.client.test_shared import a_channel, a_town, drain, fill, now, worker
 from tests.unit.streaming.client.test_storms import NAMES
 from tests.unit.streaming.test_colon_names import service
 from tests.unit.streaming.test_dead_letters import origin, read
-from tests.unit.test_blocking_parity import blocking_client
 
 import woodpecker as wp
 from woodpecker.testing.virtual import on_virtual_time

@@ -18,7 +18,7 @@ from woodpecker.streaming.member import Roles
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.transport.memory import MemoryNetwork
-from woodpecker.testing.internal.members import SimulatedMember
+from woodpecker.testing.servers.members import SimulatedMember
 from woodpecker.testing.virtual import run
 
 SETTINGS = replace(

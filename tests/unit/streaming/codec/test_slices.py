@@ -7,8 +7,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
-from woodpecker.codec.compression import LZ4, NONE, ZSTD
 from woodpecker.errors import Corrupt
+from woodpecker.log.formats.compression import LZ4, NONE, ZSTD
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, decode_index
 from woodpecker.streaming.message_columns import packed

@@ -7,12 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from woodpecker.core.membership import NodeRecord as JournalRecord
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
-from woodpecker.metadata.node_records import NodeRecords
+from tests.kit.faulty import Faults, FaultyMetadata
+
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.node_records import NodeRecords
+from woodpecker.log.rules.membership import NodeRecord as JournalRecord
+from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Gauge
-from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.features import LEVEL
@@ -40,7 +42,6 @@ from woodpecker.streaming.requests import (
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 from woodpecker.streaming.transport.services import Services
-from woodpecker.testing.faulty import Faults, FaultyMetadata
 from woodpecker.testing.virtual import VirtualRuntime
 
 Reply = TypeVar("Reply")

@@ -6,6 +6,7 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
 from woodpecker.errors import Unavailable
@@ -22,7 +23,6 @@ from woodpecker.streaming.requests import (
     SetPolicy,
 )
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 

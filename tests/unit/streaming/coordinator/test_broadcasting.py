@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.coordinator.kit import World
 
-from woodpecker.metadata.memory import MemoryMetadata
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import features
@@ -29,7 +30,6 @@ from woodpecker.streaming.requests import (
     ResumeBroadcast,
 )
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 NAMES = ["a", "b", "c"]

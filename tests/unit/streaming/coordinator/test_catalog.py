@@ -9,10 +9,11 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from tests.kit.faulty import Fault, Faults, FaultyMetadata
 from tests.seeds import seeds
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import (
     CATALOG,
     CATALOG_HEAD,
@@ -28,7 +29,6 @@ from woodpecker.streaming.metadata import catalog as snapshot
 from woodpecker.streaming.metadata.catalog import existing, listed_channels, stored_channels
 from woodpecker.streaming.metadata.catalog_copy import CatalogCopy, as_channel
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.testing.faulty import Fault, Faults, FaultyMetadata
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 NAMES = [f"t{number:03}" for number in range(100)]

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
@@ -22,7 +23,6 @@ from woodpecker.streaming.requests import (
     Request,
 )
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.observability.names import Gauge
@@ -17,7 +18,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello, MapChange, Report
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 

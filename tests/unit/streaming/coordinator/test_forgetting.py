@@ -6,7 +6,7 @@ import pytest
 from tests.unit.streaming.coordinator.kit import World
 from tests.unit.streaming.coordinator.test_assigning import running
 
-from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.cluster import forgetting
 from woodpecker.streaming.core.refusals import Refused

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from tests.unit.streaming.coordinator.kit import World
 
-from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.cluster.draining import with_journals

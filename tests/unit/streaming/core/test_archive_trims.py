@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 from tests.unit.streaming.core.archive_kit import SECOND_US, a_fold, change_archive, slices_of, trim
 
-from woodpecker.core.space import Extent, Layout
+from woodpecker.log.rules.space import Extent, Layout
 from woodpecker.streaming.core.archive import freeing, retention, rules, search
 from woodpecker.streaming.core.archive.freeing import Plan, Waiting
 from woodpecker.streaming.core.archive.records import Extension, Policy

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import request
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.cluster.client_load import LogClients, client_load, with_clients
 from woodpecker.streaming.core.cluster.traffic import LogTraffic, report

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from woodpecker.codec.compression import NONE, ZSTD
+from woodpecker.log.formats.compression import NONE, ZSTD
 from woodpecker.streaming.codec import slices as codec
 from woodpecker.streaming.core.archive import expiry, joining, purging
 from woodpecker.streaming.core.archive.merging import Fate

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.core.passes import key_text
+from woodpecker.base.security.passes import key_text
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import (

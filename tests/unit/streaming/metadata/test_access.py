@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.access import FOLLOW_MS, AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords

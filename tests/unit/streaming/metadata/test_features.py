@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES
 from woodpecker.streaming.core.cluster.election import abdicated, elected
 from woodpecker.streaming.core.features import FIRST, LEVEL

@@ -19,10 +19,11 @@ from tests.compatibility.golden.catalog_samples import (
 )
 from tests.compatibility.golden.samples import ACCESS_NOTE
 from tests.compatibility.golden.split_samples import LAYOUT
+from tests.kit.faulty import Fault, Faults, FaultyMetadata
 
-from woodpecker.core.passes import key_text
+from woodpecker.base.security.passes import key_text
 from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.records import COUNTERS, NODES, PCHANNELS, POLICY
 from woodpecker.streaming.core.access import users
@@ -50,7 +51,6 @@ from woodpecker.streaming.core.records import (
     VchannelRecord,
 )
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.testing.faulty import Fault, Faults, FaultyMetadata
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 NONCE = "5" * 32

@@ -4,18 +4,18 @@ import asyncio
 from itertools import count
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.metadata.test_sessions import World
 
-from woodpecker.codec import keys
-from woodpecker.codec.records import StoreMarker, encode_store_marker
 from woodpecker.errors import Unavailable
-from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.log.formats import keys
+from woodpecker.log.formats.records import StoreMarker, encode_store_marker
+from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import FEATURES, NODES
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.node_session import StreamNodeSession, forget_node
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 WORKER = "n1.worker-2"

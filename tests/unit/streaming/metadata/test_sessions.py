@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from tests.kit.faulty import Fault, Faults, FaultyMetadata
+
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.faulty import Fault, Faults, FaultyMetadata
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

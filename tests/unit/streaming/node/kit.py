@@ -8,14 +8,22 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from tests.kit.faulty import (
+    Faults,
+    FaultyMetadata,
+    FaultyObjectStore,
+    FaultySegments,
+    SegmentFaults,
+)
+
 from woodpecker import Client, Log
-from woodpecker.client.environment import Environment
-from woodpecker.core.ids import Kind
-from woodpecker.metadata.catalog import Catalog
-from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.environment import Environment
+from woodpecker.log.metadata.catalog import Catalog
+from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.segments.object.store import ObjectSegments
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT, Observer
-from woodpecker.segments.object.store import ObjectSegments
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
 from woodpecker.streaming.core.records import Assignment, Features, Owner, PchannelRecord
@@ -36,13 +44,6 @@ from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
 from woodpecker.streaming.transport.services import Services
-from woodpecker.testing.faulty import (
-    Faults,
-    FaultyMetadata,
-    FaultyObjectStore,
-    FaultySegments,
-    SegmentFaults,
-)
 from woodpecker.testing.virtual import VirtualRuntime
 
 P, LOG = "p0", "stream.p0"

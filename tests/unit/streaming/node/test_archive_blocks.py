@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.client import large_objects
-from woodpecker.client.large_objects import Checker
 from woodpecker.errors import Corrupt
+from woodpecker.log.integrity import large_objects
+from woodpecker.log.integrity.large_objects import Checker
 from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_block
 from woodpecker.streaming.node.archive.checked_blocks import (
     MOST_NAMED,

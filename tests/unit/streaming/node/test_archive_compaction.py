@@ -13,11 +13,11 @@ from tests.unit.streaming.node.test_archive_reading import fetched, natively
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied
 from tests.unit.streaming.node.test_kafka import opened
 
-from woodpecker.client.objects import LogObjects
-from woodpecker.codec import kafka_records
-from woodpecker.codec.kafka_records import Record, pack
-from woodpecker.core.staleness import closed_error
 from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.rules.staleness import closed_error
+from woodpecker.streaming.codec import kafka_records
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Grow, Trim

@@ -17,7 +17,7 @@ import pytest
 from woodpecker.bench.distant import kafka
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import ModelBucket
-from woodpecker.codec.kafka_records import Record, pack
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.codec.slices import SliceWriter
 from woodpecker.streaming.core.archive import overlap, pacing, timing
 from woodpecker.streaming.node.archive.pace import ArchivePace

@@ -15,9 +15,9 @@ from tests.unit.streaming.node.test_archive_rounds import (
     shared_log,
 )
 
-from woodpecker.client.objects import LogObjects
-from woodpecker.core.disk_space import Copy
 from woodpecker.errors import NotWritten, OutcomeUnknown
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.rules.disk_space import Copy
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy

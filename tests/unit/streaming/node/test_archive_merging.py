@@ -32,9 +32,9 @@ from tests.unit.streaming.node.test_archive_joining import (
 from tests.unit.streaming.node.test_archive_reading import control
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied, shared_log
 
-from woodpecker.client.objects import LogObjects
-from woodpecker.core.staleness import StaleMetadata, closed_error
 from woodpecker.errors import NotWritten, Unavailable
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.rules.staleness import StaleMetadata, closed_error
 from woodpecker.streaming.codec.slices import decode_index
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive import slowing

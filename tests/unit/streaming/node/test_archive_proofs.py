@@ -6,16 +6,16 @@ import asyncio
 import random
 
 import pytest
+from tests.kit.faulty import FaultyObjectStore
 from tests.unit.streaming.node.test_archive_rounds import shared_log, write_object
 
+from woodpecker.base.host.buffer_pool import BufferPool
 from woodpecker.errors import Corrupt, OutcomeUnknown
-from woodpecker.host.buffer_pool import BufferPool
+from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.observability.names import Counter
-from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.node.archive import store
 from woodpecker.streaming.node.archive.pace import ArchivePace
-from woodpecker.testing.faulty import FaultyObjectStore
 from woodpecker.testing.virtual import on_virtual_time
 
 STEP = store.STEP_BYTES
@@ -28,7 +28,7 @@ WHOLE = b"".join(PARTS)
 def pool(monkeypatch):
     made = BufferPool(overwrites=True)
     monkeypatch.setattr(store, "BUFFERS", made)
-    monkeypatch.setattr("woodpecker.client.objects.BUFFERS", made)
+    monkeypatch.setattr("woodpecker.log.objects.BUFFERS", made)
     return made
 
 

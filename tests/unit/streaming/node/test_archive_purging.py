@@ -26,9 +26,9 @@ from tests.unit.streaming.node.test_archive_rounds import (
     start_of,
 )
 
-from woodpecker.client.objects import LogObjects
-from woodpecker.core.staleness import closed_error
 from woodpecker.errors import NotWritten
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.rules.staleness import closed_error
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import expiry
 from woodpecker.streaming.core.archive.purging import patience_ms

@@ -19,10 +19,17 @@ from tests.unit.streaming.node.kit import (
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries_of, write_object
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
-from woodpecker.codec.kafka_records import CONTROL, KeyedBatch, Record, pack, read_head, unpack
 from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import frames
+from woodpecker.streaming.codec.kafka_records import (
+    CONTROL,
+    KeyedBatch,
+    Record,
+    pack,
+    read_head,
+    unpack,
+)
 from woodpecker.streaming.codec.slices import KAFKA
 from woodpecker.streaming.core.archive.records import Replacement
 from woodpecker.streaming.core.archive.rules import name_of, needed_from

@@ -22,8 +22,8 @@ from tests.unit.streaming.node.test_archive_joining import cut_at, fill, slices_
 from tests.unit.streaming.node.test_archive_proofs import stream_object
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, shared_log, write_object
 
-from woodpecker.client.objects import LogObjects
 from woodpecker.errors import Corrupt, NotFound, NotWritten
+from woodpecker.log.objects import LogObjects
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.joining import JOINS_BIT
 from woodpecker.streaming.core.archive.records import Extension, Policy, Replacement

@@ -27,10 +27,10 @@ from tests.unit.streaming.node.test_archive_rounds import (
     write_object,
 )
 
-from woodpecker.client import large_objects
-from woodpecker.client.objects import LogObjects
-from woodpecker.core.staleness import StaleMetadata, closed_error
 from woodpecker.errors import Corrupt
+from woodpecker.log.integrity import large_objects
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.rules.staleness import StaleMetadata, closed_error
 from woodpecker.streaming.codec.slices import decode_index, joined_slice
 from woodpecker.streaming.core.archive.records import Policy, Replacement
 from woodpecker.streaming.core.batch_meta import Trim

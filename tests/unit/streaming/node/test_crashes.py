@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, cast
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     Cluster,
@@ -24,7 +25,6 @@ from tests.unit.streaming.node.kit import (
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import run
 
 EVERY = 2  # turns of the loop between two bombs

@@ -17,7 +17,7 @@ from tests.unit.streaming.node.test_archive_joining import (
 )
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, shared_log
 
-from woodpecker.core.ids import Kind
+from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.merging import apart_by_size

@@ -6,13 +6,14 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from tests.kit.faulty import FaultySegments
 from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produce, until
 from tests.unit.streaming.node.test_archive_rounds import archived, write_object
 
-from woodpecker.client.retention import drop_trimmed
-from woodpecker.client.sealing import seal_log
 from woodpecker.errors import Unavailable
-from woodpecker.segments.object.store import NOTHING
+from woodpecker.log.segments.object.store import NOTHING
+from woodpecker.log.upkeep.retention import drop_trimmed
+from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES
 from woodpecker.streaming.core.archive import rules as archive
@@ -20,7 +21,6 @@ from woodpecker.streaming.core.archive.records import ArchiveObject
 from woodpecker.streaming.core.batch_meta import Delete, Keep
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.values import Position, Start, StartForm
-from woodpecker.testing.faulty import FaultySegments
 from woodpecker.testing.virtual import on_virtual_time
 
 OTHER = 8

@@ -8,16 +8,16 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 from tests.unit.kafka.service_kit import service_on
-from tests.unit.logstore.fleet_kit import Fleet, a_fleet
+from tests.unit.log.journal.fleet_kit import Fleet, a_fleet
 from tests.unit.streaming.node.kit import LOG, VCID, Cluster, Member, P, Site
 
-from woodpecker.client.deletion import delete_log
-from woodpecker.core import journal_proofs as rules
-from woodpecker.core.ids import Kind, State
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Unavailable
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.segments.quorum.recovery import NOTHING
-from woodpecker.segments.quorum.store import QuorumSegments
+from woodpecker.log.rules import journal_proofs as rules
+from woodpecker.log.rules.ids import Kind, State
+from woodpecker.log.segments.quorum.recovery import NOTHING
+from woodpecker.log.segments.quorum.store import QuorumSegments
+from woodpecker.log.upkeep.deletion import delete_log
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import JOURNAL_PROOFS
 from woodpecker.streaming.core.records import Features

@@ -18,11 +18,11 @@ from tests.unit.streaming.node.kit import (
     produce,
 )
 
-from woodpecker.codec.kafka_records import Record, pack, unpack
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.core.read import marks
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord

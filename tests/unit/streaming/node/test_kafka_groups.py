@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
 from woodpecker.kafka.backend import groups as driver
@@ -20,7 +21,6 @@ from woodpecker.streaming.core.groups import records as rules
 from woodpecker.streaming.core.groups.records import Committed, Generation
 from woodpecker.streaming.core.groups.records import Member as GroupMember
 from woodpecker.streaming.core.records import Counters
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 MEMBERS = (GroupMember(id="m1", client="c", session_timeout_ms=10_000),)

@@ -9,6 +9,7 @@ import weakref
 
 import msgspec
 import pytest
+from tests.kit.faulty import Fault
 from tests.unit.streaming.node.kit import VCID, one_node, until
 from tests.unit.streaming.node.test_archive_rounds import write_object
 from tests.unit.streaming.node.test_freeing import (
@@ -20,9 +21,9 @@ from tests.unit.streaming.node.test_freeing import (
 )
 from tests.unit.streaming.split_kit import run_cluster
 
-from woodpecker.client.objects import LogObjects
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Corrupt, OutcomeUnknown
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.log.objects import LogObjects
 from woodpecker.server import pauses
 from woodpecker.streaming.codec import checkpoint
 from woodpecker.streaming.codec.rows import to_wire
@@ -38,7 +39,6 @@ from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.node import splitting
 from woodpecker.streaming.node.upkeep import checkpoints, dead_objects
 from woodpecker.streaming.node.write.pressure import loads_of, spacing_bytes
-from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
 CESSION = Cession(parent="p0", child="p1", below=3, slots=(slot_of(2),))

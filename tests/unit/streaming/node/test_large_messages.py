@@ -8,7 +8,7 @@ import pytest
 from tests.unit.streaming.node.kit import VCID, Consuming, is_class, one_node, produce, until
 from tests.unit.streaming.node.queue_kit import a_channel
 
-from woodpecker.client import queue
+from woodpecker.log.write import queue
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.virtual import on_virtual_time
 

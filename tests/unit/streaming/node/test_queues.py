@@ -16,7 +16,7 @@ from tests.unit.streaming.node.queue_kit import (
     row_of,
 )
 
-from woodpecker.client.writer import pacer_of
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Delete

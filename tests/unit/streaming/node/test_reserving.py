@@ -12,8 +12,8 @@ from tests.unit.streaming.node.queue_kit import a_channel, open_queue
 from tests.unit.streaming.node.test_archive_compaction import a_topic
 from tests.unit.streaming.transport.test_direct import opened
 
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.memory import Purpose
 from woodpecker.streaming.node import service

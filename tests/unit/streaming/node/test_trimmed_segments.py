@@ -14,7 +14,7 @@ from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic
 from tests.unit.streaming.node.test_archive_joining import upgrade
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied
 
-from woodpecker.core.space import SHORT_LIVED
+from woodpecker.log.rules.space import SHORT_LIVED
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.batch_meta import Keep, Trim
 from woodpecker.streaming.core.read.marks import part_bytes

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.streaming.node.kit import Cluster
 
-from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.records import Counters, Owner, PchannelRecord

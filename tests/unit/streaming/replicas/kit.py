@@ -8,10 +8,10 @@ from collections import Counter
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-from tests.unit.backup.kit import Address
+from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
-from woodpecker.codec import keys
+from woodpecker.log.formats import keys
 from woodpecker.testing.virtual import VirtualRuntime
 
 HOLD = "replica.state@saved"

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 
 import pytest
 from tests.seeds import seeds
-from tests.unit.backup.place_kit import Site
-from tests.unit.backup.test_parts import bring_back
 from tests.unit.streaming.replicas.kit import Bank
 from tests.unit.streaming.split_kit import run_cluster
+from tests.unit.tools.backup.place_kit import Site
+from tests.unit.tools.backup.test_parts import bring_back
 
 import woodpecker as wp
 from woodpecker.app.replica_checks import verify_replicas
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.testing.sim.fleet import Fleet
 
 UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)

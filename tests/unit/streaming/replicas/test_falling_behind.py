@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import back_up, restored
 from tests.unit.streaming.replicas.kit import (
     CURSOR,
     HOLD,
@@ -20,6 +19,7 @@ from tests.unit.streaming.replicas.kit import (
     with_snapshots,
     write_round,
 )
+from tests.unit.tools.backup.kit import back_up, restored
 
 import woodpecker as wp
 from woodpecker.streaming.client.read.consumer import Consumer

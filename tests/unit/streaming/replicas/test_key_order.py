@@ -7,9 +7,9 @@ import itertools
 from dataclasses import replace
 
 import pytest
-from tests.unit.backup.kit import Address
 from tests.unit.streaming.replicas.kit import Pausing, Rows, database, served
 from tests.unit.streaming.split_kit import run_cluster
+from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
 from woodpecker.errors import InvalidRequest

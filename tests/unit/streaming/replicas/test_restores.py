@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.backup.kit import Address, back_up, restored
 from tests.unit.streaming.replicas.kit import Pausing, send, served, with_snapshots, write_round
+from tests.unit.tools.backup.kit import Address, back_up, restored
 
 import woodpecker as wp
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time

@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import astuple, replace
 
 import pytest
-from tests.unit.backup.kit import back_up, restored
 from tests.unit.streaming.replicas.kit import (
     HOLD,
     Pausing,
@@ -22,11 +21,12 @@ from tests.unit.streaming.replicas.kit import (
     write_round,
 )
 from tests.unit.streaming.replicas.test_snapshots import a_store, overtake
+from tests.unit.tools.backup.kit import back_up, restored
 
 import woodpecker as wp
-from woodpecker.client.channel_snapshots import SnapshotLog
-from woodpecker.core.channel_snapshots import NOTHING, Place
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.rules.channel_snapshots import NOTHING, Place
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.replicas.snapshots import Snapshots, needless_tombstones
 from woodpecker.streaming.core.values import Position

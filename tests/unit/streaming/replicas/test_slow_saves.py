@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from tests.unit.streaming.replicas.kit import Rows, database, recovered, with_snapshots, write_round
 
-from woodpecker.client.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.testing.virtual import on_virtual_time
 
 pytestmark = pytest.mark.usefixtures("no_threads")

@@ -6,8 +6,6 @@ import asyncio
 import tracemalloc
 
 import pytest
-from tests.unit.backup.kit import Address, back_up, restored
-from tests.unit.backup.test_parts import bring_back, serving
 from tests.unit.streaming.replicas.kit import (
     CURSOR,
     HOLD,
@@ -23,16 +21,18 @@ from tests.unit.streaming.replicas.kit import (
     with_snapshots,
     write_round,
 )
+from tests.unit.tools.backup.kit import Address, back_up, restored
+from tests.unit.tools.backup.test_parts import bring_back, serving
 
 import woodpecker as wp
-from woodpecker.app import backup
-from woodpecker.app.repair.store import apply_repair, plan_repair
 from woodpecker.app.replica_checks import verify_replicas
-from woodpecker.client import snapshots
-from woodpecker.client.channel_snapshots import SnapshotLog
-from woodpecker.client.holds import holding
+from woodpecker.log.replicas import snapshots
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.upkeep.holds import holding
 from woodpecker.streaming.client.replicas.snapshots import Snapshots
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+from woodpecker.tools import backup
+from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 

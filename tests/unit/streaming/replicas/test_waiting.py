@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from tests.unit.backup.kit import Address
 from tests.unit.streaming.replicas.kit import (
     Pausing,
     Rows,
@@ -17,9 +16,10 @@ from tests.unit.streaming.replicas.kit import (
     write_round,
 )
 from tests.unit.streaming.replicas.test_snapshots import a_store, overtake
+from tests.unit.tools.backup.kit import Address
 
 import woodpecker as wp
-from woodpecker.client.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.replicas.ordered_reader import OrderedReader
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP

@@ -8,7 +8,7 @@ import threading
 
 import grpc
 
-from woodpecker.runtime.portal import Portal
+from woodpecker.base.runtime.portal import Portal
 
 
 def test_a_late_result_for_a_closed_blocking_client_prints_nothing(caplog):

@@ -6,11 +6,14 @@ import random
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from tests.kit.conformance.stream_samples import REFUSAL
+from tests.kit.conformance.stream_transport import Service, refused
+from tests.kit.servers.certificates import make_certificates
 
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest
-from woodpecker.host.ports import free_port
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import direct, direct_port, grpc_route
@@ -18,9 +21,6 @@ from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_route import HEADER
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
-from woodpecker.testing.conformance.stream_samples import REFUSAL
-from woodpecker.testing.conformance.stream_transport import Service, refused
-from woodpecker.testing.servers.certificates import make_certificates
 
 SETTINGS = GrpcSettings(direct_from_bytes=1000, max_frame_bytes=8 << 20)
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.transport.grpc_pipes import (
     BURST_BYTES,
     CAPACITY,

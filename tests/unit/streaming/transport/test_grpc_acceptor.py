@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 import grpc
 import pytest
 
-from woodpecker.runtime import grpc_wakeups
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime import grpc_wakeups
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.streaming import transport
 from woodpecker.streaming.transport import grpc_acceptor, grpc_trial
 

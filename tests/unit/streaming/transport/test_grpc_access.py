@@ -13,10 +13,12 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
     ProtoReflectionDescriptorDatabase,
 )
+from tests.kit.conformance.stream_transport import Service
+from tests.kit.servers.certificates import make_certificates
 
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
@@ -24,8 +26,6 @@ from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.services import StreamKind
-from woodpecker.testing.conformance.stream_transport import Service
-from woodpecker.testing.servers.certificates import make_certificates
 
 SECRET = Access(secret=b"only we know")
 

@@ -10,8 +10,9 @@ import grpc
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.kit.conformance.stream_transport import Service
 
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport.grpc_bounds import VALUES_MAX, Parser, check_values, inner_of
@@ -20,7 +21,6 @@ from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import handler_pb2, values_pb2
-from woodpecker.testing.conformance.stream_transport import Service
 
 PRODUCE = STREAMS[StreamKind.PRODUCE]
 INNER = inner_of(handler_pb2.DESCRIPTOR.message_types_by_name["ProduceUp"])

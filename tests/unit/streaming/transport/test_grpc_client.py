@@ -8,22 +8,22 @@ import socket
 import grpc.aio
 import pytest
 from prometheus_client import CollectorRegistry
+from tests.kit.conformance.stream_transport import Service
+from tests.kit.servers.certificates import make_certificates
 
-from woodpecker.host.ports import free_port
+from woodpecker.base.host.ports import free_port
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.security.credentials import Access
 from woodpecker.observability.levels import Levels
 from woodpecker.observability.names import Gauge
 from woodpecker.observability.prometheus import PrometheusObserver
-from woodpecker.rpc.credentials import Access
-from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import grpc_client
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_server import GrpcServer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
-from woodpecker.testing.conformance.stream_transport import Service
-from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.relay import Relay, listen_on
 
 ADD = requests.AddPchannels(count=1)

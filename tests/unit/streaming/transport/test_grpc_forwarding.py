@@ -6,9 +6,9 @@ import pytest
 
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
-from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.keyring import Keyring
-from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access
+from woodpecker.base.security.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import (
     PRINCIPAL,
     Authorizer,

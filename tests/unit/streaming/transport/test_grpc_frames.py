@@ -7,6 +7,7 @@ import re
 from importlib import resources
 
 import pytest
+from tests.kit.conformance import stream_samples as samples
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
@@ -21,7 +22,6 @@ from woodpecker.streaming.transport.grpc_frames import (
 )
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import assignment_pb2, handler_pb2, values_pb2
-from woodpecker.testing.conformance import stream_samples as samples
 
 PRODUCE = STREAMS[StreamKind.PRODUCE]
 CONSUME = STREAMS[StreamKind.CONSUME]

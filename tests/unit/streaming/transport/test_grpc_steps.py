@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.unit.streaming.node.test_dense_native import columns
 
-from woodpecker.codec.kafka_records import HEADERS_MAX_COUNT
 from woodpecker.streaming import frames
+from woodpecker.streaming.codec.kafka_records import HEADERS_MAX_COUNT
 from woodpecker.streaming.core.steps import at_once
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.transport import grpc_frames

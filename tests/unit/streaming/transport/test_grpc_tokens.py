@@ -10,9 +10,9 @@ import pytest
 from tests.unit.streaming.oauth_kit import Issuer
 
 from woodpecker.app.streaming import connect
+from woodpecker.base.runtime.runtime import SystemRuntime
+from woodpecker.base.security.credentials import Access, make_access
 from woodpecker.errors import InvalidRequest
-from woodpecker.rpc.credentials import Access, make_access
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Principal
 from woodpecker.streaming.core.access.grants import Who

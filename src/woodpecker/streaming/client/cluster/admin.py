@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import NotFound
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner

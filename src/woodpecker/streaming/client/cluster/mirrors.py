@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import together
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import AlreadyExists, NotFound
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.waves import together
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.connection.failures import as_error
 from woodpecker.streaming.client.environment import Environment
@@ -311,7 +311,7 @@ class Mirrors:
 
 async def _without_overlap(copied: CopiedRange) -> CopiedRange:
     # Every administrative command imports this module, but only a mirror needs Kafka's codecs.
-    from woodpecker.codec.kafka_records import from_offset  # noqa: PLC0415
+    from woodpecker.streaming.codec.kafka_records import from_offset  # noqa: PLC0415
 
     first = max(copied.expected_end, copied.start)
     budget = WorkBudget()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Generic, Protocol, Self, TypeVar
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.splits.slots import Holders
 

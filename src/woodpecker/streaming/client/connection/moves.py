@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterable
 from contextlib import suppress
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.client.connection.routing import Routing
 
 # A move on a distant bucket takes about a second. One that takes longer than this may never end.

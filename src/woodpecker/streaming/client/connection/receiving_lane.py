@@ -6,8 +6,8 @@ import asyncio
 from abc import ABC, abstractmethod
 from typing import Generic, Self, TypeVar
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Closed
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.failures import ROUTING, as_error
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.connection.routing import Route, pause_ms

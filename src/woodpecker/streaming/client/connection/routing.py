@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
 
-from woodpecker.runtime.retry import delay_ms
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.retry import delay_ms
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap, applied
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -8,7 +8,7 @@ so. The workers' frames travel on a Work stream, whose server side
 (``streaming/node/queues/work_stream.py``) checks permissions and quotas.
 
 ``run`` is a layer on the public calls: ``runner.py`` extends and settles the messages of running
-jobs, and ``blocking/runner.py`` drives it from threads. ``host/process_tree.py`` ties its child
+jobs, and ``blocking/runner.py`` drives it from threads. ``base/host/process_tree.py`` ties its child
 processes to the worker's life. Sending dead letters back also happens entirely in the client
 (``redrive.py``).
 """

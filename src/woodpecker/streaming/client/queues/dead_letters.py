@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.client.write.verbatim import Verbatim, send_each

@@ -22,9 +22,9 @@ from multiprocessing import util
 from multiprocessing.connection import Connection
 from typing import NamedTuple, TypeVar
 
+from woodpecker.base.host.process_tree import ProcessTree, become_root
+from woodpecker.base.runtime.thread_starts import PatientExecutor
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.host.process_tree import ProcessTree, become_root
-from woodpecker.runtime.thread_starts import PatientExecutor
 from woodpecker.streaming.client.queues.job_results import (
     Failure,
     Job,

@@ -12,8 +12,8 @@ from concurrent.futures import BrokenExecutor, Future
 from functools import partial
 from typing import Any
 
+from woodpecker.base.runtime.thread_starts import in_thread
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.thread_starts import in_thread
 from woodpecker.streaming.client.queues.worker import SharedMessage
 
 Job = Callable[[SharedMessage], object]

@@ -9,10 +9,10 @@ from dataclasses import replace
 from math import ceil
 from typing import Literal
 
-from woodpecker.core.ids import check_name
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.waves import together
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout

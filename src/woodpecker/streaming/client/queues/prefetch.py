@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.queues.suspects import Suspects
 from woodpecker.streaming.client.queues.worker import SharedMessage, Worker
 from woodpecker.streaming.client.wakeup import Wakeup

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from hashlib import sha256
 
-from woodpecker.core.ids import MAX_NAME_CHARS, check_name
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest, OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message

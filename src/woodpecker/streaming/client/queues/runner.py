@@ -13,12 +13,12 @@ from concurrent.futures import BrokenExecutor, Executor
 from contextlib import suppress
 from typing import Any, Protocol
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.thread_starts import PatientExecutor
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.thread_starts import PatientExecutor
-from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.queues.job_results import (
     Failure,
     Job,

@@ -12,6 +12,8 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.threads import post
 from woodpecker.errors import (
     Closed,
     InvalidRequest,
@@ -20,8 +22,6 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.queues.opening import (

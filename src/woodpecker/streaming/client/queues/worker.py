@@ -12,8 +12,8 @@ from typing import Protocol, Self
 
 from msgspec import structs
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.values import PartitionId

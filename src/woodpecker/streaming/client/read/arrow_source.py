@@ -12,16 +12,14 @@ from operator import add
 
 import pyarrow as pa
 
-from woodpecker.arrow import rows as columns
-from woodpecker.arrow.rows import BATCH_BYTES, HEADERS, TIME, Rows
-from woodpecker.codec.kafka_records import RecordColumns, RecordHeaders
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming import unpacking
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.places import stop_at
+from woodpecker.streaming.codec.kafka_records import RecordColumns, RecordHeaders
 from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.core.values import (
     TOMBSTONE,
@@ -33,6 +31,8 @@ from woodpecker.streaming.core.values import (
     is_tombstone,
 )
 from woodpecker.streaming.frames import Data
+from woodpecker.tables.arrow import rows as columns
+from woodpecker.tables.arrow.rows import BATCH_BYTES, HEADERS, TIME, Rows
 
 KAFKA_TIME = pa.timestamp("ms", "UTC")
 NO_TICK = 1 << 63

@@ -13,15 +13,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from woodpecker.codec.kafka_compression import is_installed
-from woodpecker.codec.kafka_records import RecordColumns, read_head
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.codec.kafka_compression import is_installed
+from woodpecker.streaming.codec.kafka_records import RecordColumns, read_head
 from woodpecker.streaming.core.channels.growth import Cuts
 from woodpecker.streaming.core.values import (
     EndForm,

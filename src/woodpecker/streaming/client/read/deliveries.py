@@ -11,9 +11,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Generic, Self, TypeVar, cast
 
+from woodpecker.base.runtime.closing import Closing
+from woodpecker.base.runtime.threads import post
 from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.runtime.closing import Closing
-from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition

@@ -7,13 +7,9 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import closing, suppress
 from functools import partial
 
-from woodpecker.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Conflict, Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
-from woodpecker.iceberg.core.gaps import Gap, Kind
-from woodpecker.iceberg.core.names import table_of
-from woodpecker.iceberg.core.progress import PartitionPosition, misses_tombstone
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -33,6 +29,10 @@ from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ReadPoint
+from woodpecker.tables.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
+from woodpecker.tables.iceberg.core.gaps import Gap, Kind
+from woodpecker.tables.iceberg.core.names import table_of
+from woodpecker.tables.iceberg.core.progress import PartitionPosition, misses_tombstone
 
 # Only its text tells this refusal of ``core/backup/history.py`` from that of a trim.
 _CUT_OFF = "is not in the part that was kept"

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import cast
 
-from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.reading import absolute
 from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.core.values import (
     NO_STOP,

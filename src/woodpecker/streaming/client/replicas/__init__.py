@@ -1,4 +1,4 @@
-"""Keeps a user's state in step with a channel, as ``client/replica.py`` does for a log.
+"""Keeps a user's state in step with a channel, as ``log/replicas/replica.py`` does for a log.
 
 1. ``replica.py`` asks ``snapshots.py`` for the newest snapshot that the channel can continue, and
    loads it. The leaders decide that, because only they know what was trimmed or cut off.
@@ -6,5 +6,5 @@
    rules of ``streaming/core/read/replica_order.py``. Once the channel has grown, it merges
    the partitions by their ticks, which ``streaming/coordinator/aligning.py`` has made agree.
 3. Between two lists, ``replica.py`` saves the state. ``snapshots.py`` lists it by the rules of
-   ``core/channel_snapshots.py``, and only then moves the subscription and trims.
+   ``log/rules/channel_snapshots.py``, and only then moves the subscription and trims.
 """

@@ -11,8 +11,8 @@ from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange, Unavailable, WoodpeckerError
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.broadcasts import is_finished
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment

@@ -10,15 +10,20 @@ from dataclasses import replace
 from functools import partial
 from typing import Self
 
-from woodpecker.client.log import Log, snapshot_log_of
-from woodpecker.client.replica_base import BaseReplica, StateFunctions, check_counts, why_no_writing
-from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
-from woodpecker.client.snapshots import SnapshotFile
-from woodpecker.core.channel_snapshots import NOTHING, Head, Owner, Place, covers
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.shared import SharedQuestions
+from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.shared import SharedQuestions
-from woodpecker.runtime.waves import in_pool, together
+from woodpecker.log.handle import Log, snapshot_log_of
+from woodpecker.log.read.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.log.replicas.replica_base import (
+    BaseReplica,
+    StateFunctions,
+    check_counts,
+    why_no_writing,
+)
+from woodpecker.log.replicas.snapshots import SnapshotFile
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, Place, covers
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment

@@ -9,16 +9,16 @@ from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from woodpecker.client.channel_snapshots import SnapshotLog
-from woodpecker.client.snapshot_checks import ADVICE
-from woodpecker.client.snapshots import SnapshotFile
-from woodpecker.core import channel_snapshots
-from woodpecker.core.channel_snapshots import NOTHING, Head, Owner, Place
-from woodpecker.core.snapshots import Kept, Snapshot
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, Fenced, InvalidRequest, OutOfRange, Unavailable
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.waves import in_pool
+from woodpecker.log.replicas.channel_snapshots import SnapshotLog
+from woodpecker.log.replicas.snapshot_checks import ADVICE
+from woodpecker.log.replicas.snapshots import SnapshotFile
+from woodpecker.log.rules import channel_snapshots
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, Place
+from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment

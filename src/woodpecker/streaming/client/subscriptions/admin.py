@@ -7,9 +7,9 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout

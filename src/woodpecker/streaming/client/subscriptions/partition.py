@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Closed,
     Fenced,
@@ -21,7 +22,6 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import origin_of

@@ -10,7 +10,8 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, NoReturn, Self
 
-from woodpecker.core.ids import check_name
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import (
     Closed,
     InvalidRequest,
@@ -19,8 +20,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.runtime.waves import together
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition

@@ -36,7 +36,7 @@ from enum import Enum, auto
 from itertools import islice, takewhile
 from typing import Any
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
 from woodpecker.streaming.client.write.merging import MergeLimits, traits_of

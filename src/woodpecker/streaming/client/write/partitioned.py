@@ -9,9 +9,9 @@ from itertools import chain
 from reprlib import repr as brief
 from typing import Self
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import together
 from woodpecker.errors import InvalidRequest, Overloaded, Unavailable, WoodpeckerError
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout

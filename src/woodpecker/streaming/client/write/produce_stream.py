@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Aborted, OutcomeUnknown, Overloaded, WoodpeckerError
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.connection.failures import HANDLED, ROUTING, unknown
 from woodpecker.streaming.client.connection.following import follow_owner, greet, moved

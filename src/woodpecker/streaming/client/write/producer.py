@@ -9,7 +9,9 @@ from reprlib import repr as brief
 from types import TracebackType
 from typing import Any, Self
 
-from woodpecker.core.invalid_option import InvalidOption
+from woodpecker.base.invalid_option import InvalidOption
+from woodpecker.base.runtime.senders import closing_after
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import (
     Aborted,
     Closed,
@@ -18,8 +20,6 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.runtime.senders import closing_after
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import (

@@ -9,6 +9,7 @@ from copy import copy
 from enum import Enum, auto
 from typing import Any
 
+from woodpecker.base.runtime.senders import Submissions
 from woodpecker.errors import (
     Closed,
     InvalidRequest,
@@ -17,7 +18,6 @@ from woodpecker.errors import (
     Overloaded,
     WoodpeckerError,
 )
-from woodpecker.runtime.senders import Submissions
 from woodpecker.streaming.client.connection.failures import as_error, unknown, unwritten
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item, as_message

@@ -25,8 +25,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from enum import StrEnum
 
-from woodpecker.core.scram import StoredKey
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.security.scram import StoredKey
 from woodpecker.streaming.core.access.acls import Acl
 from woodpecker.streaming.core.access.names import GROUP_MARK, ISSUER_MARK
 

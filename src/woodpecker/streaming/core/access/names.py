@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import re
 
-from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.ids import MAX_NAME_CHARS
 
 # The SCRAM user whose password is a secret of the cluster. No real user can have this name.
 # "_cluster:ann" has the permissions of user ann, which is how the console asks for its visitors.

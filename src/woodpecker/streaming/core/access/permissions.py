@@ -9,8 +9,8 @@ from enum import StrEnum
 from functools import cached_property
 from typing import NamedTuple
 
-from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.access.acls import (
     CLUSTER_NAME,
     WILDCARD,

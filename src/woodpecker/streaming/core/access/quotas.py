@@ -15,8 +15,8 @@ from dataclasses import fields, replace
 
 from msgspec import Struct
 
-from woodpecker.core.text import counted
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import counted
 from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 

@@ -8,8 +8,8 @@ from collections.abc import Container
 from enum import StrEnum
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.streaming.core.access.names import CLUSTER_USER, GROUP, ISSUER_MARK, check_user_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -8,10 +8,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker.core.ids import check_name
-from woodpecker.core.passes import salt_of
-from woodpecker.core.scram import HASHES, ITERATIONS, salted, stored_of
+from woodpecker.base.security.passes import salt_of
+from woodpecker.base.security.scram import HASHES, ITERATIONS, salted, stored_of
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core.access.acls import Acl
 from woodpecker.streaming.core.access.grants import (
     MOST_ACLS,

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.expiry import NOT_HELD, cut_after
 from woodpecker.streaming.core.archive.key_map import keys_within, map_bytes
 from woodpecker.streaming.core.archive.records import Policy, Slice

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from woodpecker.core.space import Layout
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.space import Layout
 from woodpecker.streaming.core.archive.retention import trim_point
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 

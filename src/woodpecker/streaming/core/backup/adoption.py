@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import StrEnum
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import is_restored, mode_attributes
 from woodpecker.streaming.core.mirror.source import partition_attributes
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name

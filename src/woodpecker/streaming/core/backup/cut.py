@@ -26,7 +26,7 @@ from dataclasses import field
 from enum import StrEnum
 from typing import TypeVar
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 # The first attempts keep every confirmation within 0.5 s. Only a cluster that is too slow for them
 # gets the longer pause.

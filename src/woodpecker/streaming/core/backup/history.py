@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import field
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import FOREIGN, ErrorCode, Refusal
 from woodpecker.streaming.core.values import PartitionId, Position
 

@@ -26,7 +26,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import TypeVar
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.acls import Acl
 from woodpecker.streaming.core.access.grants import Grant, LoginHold, Rules, User
 from woodpecker.streaming.core.backup.stamps import PREFIX, keeps_notes, stamps_in

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import pin_of
 from woodpecker.streaming.core.channels.recovering import Found, found_in
 from woodpecker.streaming.core.fold import Fold

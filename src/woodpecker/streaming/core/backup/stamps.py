@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 PREFIX = "stamps/"
 # This follows the 32 random digits of a token while the service's notes are up to date [C600].

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 
 class HasEpochs(Protocol):

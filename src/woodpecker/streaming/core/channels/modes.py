@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from woodpecker.core.ids import Kind
-from woodpecker.core.manifest import Options
-from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.log.rules.ids import Kind
+from woodpecker.log.rules.manifest import Options
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,
     PREFIX,

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import reduce
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels import growth, reconciling
 from woodpecker.streaming.core.channels.default_retention import without_mark
 from woodpecker.streaming.core.channels.modes import MODE, with_mark

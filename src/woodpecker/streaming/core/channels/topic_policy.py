@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY, Policy
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,

@@ -9,7 +9,7 @@ for its successor.
 
 Each node measures what its requests cost (``streaming/node/billing.py``) and learns the other
 nodes' costs from the coordinator. ``bill.py`` divides the cost limit among the busy logs, and
-``client/pacer.py`` delays their blocks to stay within it. Without such a limit,
+``log/write/pacer.py`` delays their blocks to stay within it. Without such a limit,
 ``streaming/coordinator/budgeting.py`` orders the same delays once the cluster has shrunk
 (``put_budget.py``).
 

@@ -22,8 +22,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
-from woodpecker.core.text import counted
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import counted
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, WRITER_ENDED, SplitState
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import NO_SPLITS, Cession, Holders
 from woodpecker.streaming.frames import MapChange, MapEntry, MapVersion
 

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 WEIGHTS = (0.5, 0.3, 0.2)  # bytes/s, memory, count
 NO_ZONES: Mapping[str, str] = MappingProxyType({})

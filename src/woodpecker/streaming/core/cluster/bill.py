@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from woodpecker.core.costs import block_every_ms
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.costs import block_every_ms
 
 # No message waits longer for a fuller block, whatever that costs. Requests such as the creation of
 # a channel wait for two blocks in a row, and must finish well within their timeouts.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 
-from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS
 from woodpecker.streaming.requests import ClusterState, NodeInfo
 

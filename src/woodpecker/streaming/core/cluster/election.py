@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.core.membership import Sighting
+from woodpecker.log.rules.membership import Sighting
 from woodpecker.streaming.core.cluster.reachability import is_lost
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import CoordinatorRecord

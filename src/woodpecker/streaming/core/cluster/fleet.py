@@ -19,8 +19,8 @@ from dataclasses import field, replace
 from enum import StrEnum
 from types import MappingProxyType
 
-from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.membership import GAP_LIMIT_MS, Sighting, looked
 from woodpecker.streaming.core.cluster.health import HealthReport
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import NodeRecord

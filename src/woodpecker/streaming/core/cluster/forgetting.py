@@ -7,7 +7,7 @@ removed, and a node without a record counts as gone, so no message depends on th
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.records import NodeRecord
 
 DEPARTED_MS = 60_000.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from woodpecker.core.ids import Kind
-from woodpecker.core.planning import USUAL_ZONES, Prices, replication_usd
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.ids import Kind
+from woodpecker.streaming.core.cluster.planning import USUAL_ZONES, Prices, replication_usd
 from woodpecker.streaming.requests import PchannelInfo
 
 

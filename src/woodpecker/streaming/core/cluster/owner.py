@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import StrEnum
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 
 class State(StrEnum):

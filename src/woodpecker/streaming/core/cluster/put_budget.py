@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from woodpecker.core.costs import block_every_ms
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.costs import block_every_ms
 from woodpecker.streaming.core.cluster.bill import share
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
 

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field, replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS

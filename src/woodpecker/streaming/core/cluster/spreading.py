@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import field, replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.rebalancing import (
     IDLE_PART,

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from itertools import repeat
 from types import MappingProxyType
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import slot_of
 
 # Stands for the vcid and the slot of traffic whose leader is too old to tell the slots apart.

@@ -9,7 +9,7 @@ that is named after the queue's, and is created for the first of them.
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import Properties
 

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.spans import Ranges
 from woodpecker.streaming.core.values import ANYTHING, Where
 

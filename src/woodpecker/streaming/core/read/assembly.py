@@ -20,8 +20,8 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,

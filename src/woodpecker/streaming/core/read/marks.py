@@ -18,7 +18,7 @@ from dataclasses import field, replace
 from itertools import accumulate
 from typing import Protocol
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 

@@ -10,7 +10,7 @@ created, and ``slots.py`` finds its *holder* from there.
    bytes and requests of each slot, which the leaders count and send with their status
    (``streaming/core/cluster/traffic.py``).
 2. ``streaming/node/splitting.py`` stores its attempt in the layout, and closes the log. Each child
-   is an empty log that begins at the parent's next seq (``client/continuation.py``), with its part
+   is an empty log that begins at the parent's next seq (``log/continuation.py``), with its part
    of the fold as a checkpoint (``cutting.py``).
 3. One compare-and-swap of the layout decides the split. The leader never resumes, whatever the
    outcome.

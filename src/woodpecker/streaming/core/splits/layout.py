@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import pin_of
 from woodpecker.streaming.core.records import PchannelRecord
 from woodpecker.streaming.core.splits.slots import Cession, Holders

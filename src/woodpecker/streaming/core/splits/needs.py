@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.rules import needed_from
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import LayoutRecord, Split, holders_of, splits_of

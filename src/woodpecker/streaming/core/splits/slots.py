@@ -11,7 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 # Placement deals vcids out to the logs in turn. With a prime, those of one log still use all slots.
 SLOTS = 251

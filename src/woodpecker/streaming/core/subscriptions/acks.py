@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections import OrderedDict
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Position
 
 Range = tuple[Position, Position]  # first, last message; inclusive

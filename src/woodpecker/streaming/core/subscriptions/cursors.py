@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from operator import itemgetter
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.subscriptions.acks import Range
 from woodpecker.streaming.core.values import ANYTHING, Position, Where

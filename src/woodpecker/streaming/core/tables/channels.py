@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from heapq import nsmallest
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.batch_meta import BatchMeta, Create
 from woodpecker.streaming.core.features import BOUNDED_DELETIONS

@@ -6,7 +6,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 
 from msgspec import Struct, structs
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
 from woodpecker.streaming.core.tables.base import AgingTable
 from woodpecker.streaming.core.values import Position

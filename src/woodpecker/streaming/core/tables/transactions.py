@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.producers import ProducerTable, Verdict

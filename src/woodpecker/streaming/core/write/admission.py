@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from msgspec import Struct, structs
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.fold import Fold

@@ -19,7 +19,7 @@ log, so it needs neither a durable write nor a proof of ownership.
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import KafkaSession, comes_after, follows

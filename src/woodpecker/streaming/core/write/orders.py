@@ -10,7 +10,7 @@ epoch 1.)
 
 from __future__ import annotations
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,

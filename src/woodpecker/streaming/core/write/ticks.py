@@ -29,7 +29,7 @@ from dataclasses import replace
 
 from msgspec import Struct, structs
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 ALIGN_TICKS = "align-ticks"  # the kind of ``AppendControl`` that asks for ``TickClock.aligned``
 

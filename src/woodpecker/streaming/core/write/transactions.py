@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 
 SLOW_US = 1_000_000  # while the oldest unacknowledged batch is older than this, timers stand still
 STILL_US = 2_000_000  # of the time between two looks no more counts: the process stood still

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-from woodpecker.client import large_objects
-from woodpecker.client.large_objects import Check, ReadRange
 from woodpecker.errors import Corrupt
+from woodpecker.log.integrity import large_objects
+from woodpecker.log.integrity.large_objects import Check, ReadRange
 from woodpecker.streaming.codec.slices import BlockInfo, check_block, decode_index
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.fold import Fold

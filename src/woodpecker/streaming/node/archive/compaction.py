@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, closing
 
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, NotFound
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.compaction import (
     MARKS_A_KEY,

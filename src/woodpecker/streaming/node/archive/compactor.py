@@ -8,8 +8,8 @@ from dataclasses import field
 
 from msgspec import structs
 
-from woodpecker.core.disk_space import TIGHT_DIRTY_RATIO
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.disk_space import TIGHT_DIRTY_RATIO
 from woodpecker.streaming.core.archive.compaction import (
     NEVER,
     Due,

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.pacing import Work, time_left_ms
 from woodpecker.streaming.core.archive.rules import has_archive, is_archived, uncopied_bytes
 from woodpecker.streaming.core.fold import Fold

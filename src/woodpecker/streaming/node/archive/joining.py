@@ -9,12 +9,12 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from functools import partial
 
-from woodpecker.codec.compression import Buffer
-from woodpecker.core.disk_space import Copy
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.runtime.prefetch import PrefetchLoad, closing, in_order
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotFound
-from woodpecker.runtime.prefetch import PrefetchLoad, closing, in_order
-from woodpecker.runtime.waves import in_pool
+from woodpecker.log.formats.compression import Buffer
+from woodpecker.log.rules.disk_space import Copy
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.slices import BlockInfo, check_block, decode_index, joined_slice
 from woodpecker.streaming.core.archive.pacing import MERGE_READS
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice

@@ -7,9 +7,14 @@ from itertools import compress, islice
 
 from msgspec import structs
 
-from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
-from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedBatch, KeyedRecord, read_head
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.codec.kafka_compression import HOW_TO_GET, is_installed
+from woodpecker.streaming.codec.kafka_records import (
+    STEP_RECORDS,
+    KeyedBatch,
+    KeyedRecord,
+    read_head,
+)
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.values import is_tombstone
 from woodpecker.streaming.message_columns import (

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from woodpecker.client.objects import storages_with_class
-from woodpecker.core.disk_space import PartlyDead
+from woodpecker.log.objects import storages_with_class
+from woodpecker.log.rules.disk_space import PartlyDead
 from woodpecker.streaming.core.archive import joining
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.merging import (

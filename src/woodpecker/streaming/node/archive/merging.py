@@ -8,10 +8,10 @@ from contextlib import ExitStack, asynccontextmanager
 from itertools import groupby
 from operator import attrgetter
 
-from woodpecker.core.disk_space import may_join
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotWritten, WoodpeckerError
+from woodpecker.log.rules.disk_space import may_join
 from woodpecker.observability import names
-from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.slices import BlockCopier, joined_slice, stored_blocks
 from woodpecker.streaming.core.archive import pacing, slowing
 from woodpecker.streaming.core.archive.joining import will_be_settled

@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, aclosing
 
-from woodpecker.client.space import LogSpace
-from woodpecker.codec.compression import code_of
-from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.log.formats.compression import code_of
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.core.archive import pacing, timing
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.archive.pacing import Work

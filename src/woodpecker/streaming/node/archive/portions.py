@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive import timing
 from woodpecker.streaming.core.archive.rules import needed_from, uncopied_bytes
 from woodpecker.streaming.node.archive.rounds import Goal

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterator
 from contextlib import AsyncExitStack, aclosing
 from itertools import dropwhile, islice
 
-from woodpecker.client.batch import Batch
+from woodpecker.log.read.batch import Batch
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.lineage import Batches

@@ -4,7 +4,7 @@ Otherwise the uncopied part of the log would grow without bound, or the disk wou
 gives the whole log a limit, and the lower one is divided among its topics. Light topics keep what
 they write, so that one flood does not slow its neighbours.
 
-``streaming/core/archive/slowing.py`` and ``core/disk_space.py`` have the rules.
+``streaming/core/archive/slowing.py`` and ``log/rules/disk_space.py`` have the rules.
 """
 
 from __future__ import annotations

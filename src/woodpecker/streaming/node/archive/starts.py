@@ -5,8 +5,8 @@
 
 from __future__ import annotations
 
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of
 from woodpecker.streaming.core.archive.purging import has_inexact_start
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut

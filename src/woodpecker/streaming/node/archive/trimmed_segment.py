@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.client.space import LogSpace
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.core.archive.purging import segment_patience_ms
 from woodpecker.streaming.core.archive.retention import start_floor
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from woodpecker.codec.compression import Buffer
-from woodpecker.core.staleness import StaleMetadata
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt, NotFound
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.formats.compression import Buffer
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.rules import name_of

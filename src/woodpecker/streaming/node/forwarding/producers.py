@@ -9,7 +9,7 @@ from dataclasses import field, replace
 
 from msgspec import structs
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.forwarded_sessions import (

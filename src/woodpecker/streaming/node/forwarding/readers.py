@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from dataclasses import replace
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.frames import ConsumeDown, ConsumeUp

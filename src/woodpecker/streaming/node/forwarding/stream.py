@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.frames import Close, Closed, MapEntry, Moved
 from woodpecker.streaming.node.forwarding.children import RETRY_MS, Children, Hello

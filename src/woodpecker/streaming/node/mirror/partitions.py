@@ -7,8 +7,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.codec.kafka_compression import TooLarge
-from woodpecker.codec.kafka_records import (
+from woodpecker.base.runtime.waves import together
+from woodpecker.base.runtime.work_budget import WorkBudget
+from woodpecker.errors import Corrupt, WoodpeckerError
+from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.codec.kafka_compression import TooLarge
+from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
     OpenBatch,
     check,
@@ -16,10 +20,6 @@ from woodpecker.codec.kafka_records import (
     refusal_of,
     with_span,
 )
-from woodpecker.errors import Corrupt, WoodpeckerError
-from woodpecker.runtime.waves import together
-from woodpecker.runtime.work_budget import WorkBudget
-from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes

@@ -9,7 +9,12 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_records import HELD_RECORDS, STEP_RECORDS, has_doubtful_count, read_head
+from woodpecker.streaming.codec.kafka_records import (
+    HELD_RECORDS,
+    STEP_RECORDS,
+    has_doubtful_count,
+    read_head,
+)
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.queues.spans import Ranges, merged

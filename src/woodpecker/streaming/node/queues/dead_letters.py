@@ -14,11 +14,11 @@ from dataclasses import field
 from functools import partial
 from typing import Protocol
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.serving import Serving
 

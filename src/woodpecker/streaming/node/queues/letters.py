@@ -7,8 +7,8 @@ from functools import partial
 
 import msgspec
 
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.features import IDS_IN_LETTERS
 from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original

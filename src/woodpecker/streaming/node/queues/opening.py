@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from woodpecker.core.ids import MAX_NAME_CHARS, check_name
+from woodpecker.log.rules.ids import MAX_NAME_CHARS, check_name
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.access.permissions import Action

@@ -10,10 +10,10 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
-from woodpecker.runtime.tasks import TaskSet
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.rules import NO_PLACE

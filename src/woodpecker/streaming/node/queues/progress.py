@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from woodpecker.runtime.tasks import TaskSet
+from woodpecker.base.runtime.tasks import TaskSet
 from woodpecker.streaming.core.queues.records import (
     RANGES_PER_RECORD,
     REJECTIONS_PER_RECORD,

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.tasks import TaskSet
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates, Reader
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.offsets import Offsets, delivered

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable
 
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import Deliveries

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import field
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.batch_meta import Broadcast, Data, Records
 from woodpecker.streaming.core.queues.records import QueueSettings

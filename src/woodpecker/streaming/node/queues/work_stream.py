@@ -8,10 +8,10 @@ from functools import partial
 
 from msgspec import structs
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import field
 
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.expiry import Expiry, slack_us
 from woodpecker.streaming.core.channels.topic_attributes import never_expires
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 
 from msgspec import structs
 
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, OutOfRange
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.archive.search import Wanted, read_low
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant

@@ -6,10 +6,10 @@ import asyncio
 import logging
 from dataclasses import field, replace
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

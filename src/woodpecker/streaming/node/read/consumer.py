@@ -25,11 +25,11 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from woodpecker.core.channel_snapshots import Place, lacks_tombstone
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import OutOfRange, WoodpeckerError
+from woodpecker.log.rules.channel_snapshots import Place, lacks_tombstone
 from woodpecker.observability.names import Counter
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.archive.search import Wanted

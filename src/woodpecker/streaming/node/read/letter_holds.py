@@ -6,7 +6,7 @@ A restore sends such a letter again, and needs the original message for that.
 from __future__ import annotations
 
 from woodpecker import Log
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.expiry import NOT_HELD
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.queues.records import QueueRow

@@ -8,12 +8,12 @@ from datetime import UTC, datetime, timedelta
 from typing import Self
 
 from woodpecker import Log
-from woodpecker.client.batch import Batch
-from woodpecker.client.client import Client
-from woodpecker.client.objects import LogObjects
-from woodpecker.client.reader import BatchReader
+from woodpecker.base.runtime.closing import Closing
 from woodpecker.errors import OutOfRange
-from woodpecker.runtime.closing import Closing
+from woodpecker.log.client import Client
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.read.batch import Batch
+from woodpecker.log.read.reader import BatchReader
 from woodpecker.streaming.core.archive.records import ArchiveObject
 from woodpecker.streaming.core.splits.layout import LayoutRecord, Split, ancestry, log_of
 

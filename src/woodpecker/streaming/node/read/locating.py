@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import OutOfRange
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.values import Position

@@ -8,10 +8,10 @@ from itertools import chain
 from msgspec import Struct, structs
 
 from woodpecker import Batch
-from woodpecker.client.batch import block_of, columns_of
-from woodpecker.codec.kafka_records import record_count
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.read.batch import block_of, columns_of
 from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
+from woodpecker.streaming.codec.kafka_records import record_count
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
 from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.steps import at_once

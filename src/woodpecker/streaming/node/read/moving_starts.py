@@ -14,8 +14,8 @@ from functools import partial
 
 from msgspec import structs
 
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.expiry import Expiry, limits_of, may_expire, with_holds
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.features import EXACT_STARTS

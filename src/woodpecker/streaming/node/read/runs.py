@@ -10,11 +10,11 @@ from contextlib import suppress
 from dataclasses import field
 from typing import Any
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Corrupt, Unavailable
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.lineage import Batches, Lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, memory_of_headers, pieces_of

@@ -20,15 +20,15 @@ from functools import partial
 
 from msgspec import Struct, structs
 
-from woodpecker.codec.compression import Buffer
-from woodpecker.core.staleness import StaleMetadata, is_damage
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.shared import TaskStopped, result_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.scheduler import Kind, Scheduler
-from woodpecker.runtime.shared import TaskStopped, result_of
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.log.formats.compression import Buffer
+from woodpecker.log.rules.staleness import StaleMetadata, is_damage
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_index, decoding_block
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.archive.search import Wanted

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import OutOfRange
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
 from woodpecker.streaming.core.channels.modes import is_restored

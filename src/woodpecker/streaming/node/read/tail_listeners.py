@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from woodpecker.runtime.scheduler import Kind, Scheduler
-from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.base.runtime.scheduler import Kind, Scheduler
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from woodpecker import Log, LogWriter
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord

@@ -11,8 +11,8 @@ subscription stands, and the cursor's position never moves back, since that plac
 from __future__ import annotations
 
 from woodpecker import Cursor
-from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
-from woodpecker.client.space import LogSpace
-from woodpecker.client.writer import pacer_of
+from woodpecker.log.upkeep.space import LogSpace
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.refusals import ErrorCode, Refused

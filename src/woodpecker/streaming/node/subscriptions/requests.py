@@ -8,8 +8,8 @@ from __future__ import annotations
 from contextlib import nullcontext
 from functools import partial
 
-from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
+from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

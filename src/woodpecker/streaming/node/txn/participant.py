@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from msgspec.structs import astuple
 
-from woodpecker.runtime.waves import in_waves
+from woodpecker.base.runtime.waves import in_waves
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn

@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
+from woodpecker.base.runtime.retry import Backoff
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.retry import Backoff
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

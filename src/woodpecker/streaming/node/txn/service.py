@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.records import Participant

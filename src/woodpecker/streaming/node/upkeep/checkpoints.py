@@ -18,10 +18,10 @@ from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker import Log
-from woodpecker.client.objects import TRIES
-from woodpecker.client.retry_budget import Patience
-from woodpecker.client.written import OF_A_COMMAND, written_batches
-from woodpecker.core.staleness import StaleMetadata, stale_error
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.retry import with_retries
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import (
     Corrupt,
     NotFound,
@@ -29,11 +29,11 @@ from woodpecker.errors import (
     OutOfRange,
     WoodpeckerError,
 )
-from woodpecker.host.direct_file import make_buffer
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.retry import with_retries
-from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.waves import in_pool
+from woodpecker.log.disk.direct_file import make_buffer
+from woodpecker.log.objects import TRIES
+from woodpecker.log.read.retry_budget import Patience
+from woodpecker.log.read.written import OF_A_COMMAND, written_batches
+from woodpecker.log.rules.staleness import StaleMetadata, stale_error
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import reserve_checkpoints

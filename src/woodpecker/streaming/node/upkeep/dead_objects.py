@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable
 
 from msgspec import Struct
 
-from woodpecker.client.objects import pages_of
-from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import WoodpeckerError
+from woodpecker.log.objects import pages_of
+from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.freeing import may_delete, may_sweep

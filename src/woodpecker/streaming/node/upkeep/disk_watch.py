@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from woodpecker.client.space import LogSpace
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.node.archive.figures import COUNT_EVERY_MS
 from woodpecker.streaming.node.leader import PchannelLeader
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from woodpecker.client.space import LogSpace
-from woodpecker.core.space import Layout
+from woodpecker.log.rules.space import Layout
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import Plan, Waiting, is_roll_due, plan
 from woodpecker.streaming.core.archive.rules import (

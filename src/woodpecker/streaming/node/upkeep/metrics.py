@@ -9,12 +9,12 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Corrupt
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.refusals import Seldom
 from woodpecker.observability.series import binder_of
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.cluster.traffic import LOOKUP_US, RECORD_US, LogTraffic, report
 from woodpecker.streaming.core.fold import Fold

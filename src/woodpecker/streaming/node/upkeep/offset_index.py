@@ -9,10 +9,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from woodpecker import Log
-from woodpecker.core.staleness import StaleMetadata
-from woodpecker.core.store_errors import StoreRefused
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
-from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold

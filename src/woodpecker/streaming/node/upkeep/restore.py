@@ -14,11 +14,11 @@ from dataclasses import replace
 from msgspec import structs
 
 from woodpecker import Log
-from woodpecker.client.written import written_batches
-from woodpecker.core.text import counted
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.base.text import counted
 from woodpecker.errors import Corrupt
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.log.read.written import written_batches
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import rules as archive

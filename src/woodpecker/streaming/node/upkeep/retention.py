@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from woodpecker.client.space import LogSpace
-from woodpecker.core.space import Layout
 from woodpecker.errors import Fenced
+from woodpecker.log.rules.space import Layout
+from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import safe_low
 from woodpecker.streaming.core.archive.retention import kept_from, start_floor, trim_point

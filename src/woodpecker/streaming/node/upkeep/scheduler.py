@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from woodpecker.client.writer import pacer_of
-from woodpecker.core.staleness import StaleMetadata
-from woodpecker.core.store_errors import kind_of
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.waves import both
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.rules.store_errors import kind_of
+from woodpecker.log.write.writer import pacer_of
 from woodpecker.observability.names import Counter
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.waves import both
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord

@@ -8,8 +8,8 @@ from sys import getsizeof
 
 from msgspec import Struct, structs
 
-from woodpecker.codec.columns import encode_ahead
-from woodpecker.core.batcher import EntryHeaders
+from woodpecker.log.formats.columns import encode_ahead
+from woodpecker.log.rules.batcher import EntryHeaders
 from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.broadcast_origin import ORIGIN

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from woodpecker.client.group_committer import QueueGrowth
+from woodpecker.log.write.group_committer import QueueGrowth
 from woodpecker.streaming.core.write.credit import credit_of, is_busy, shared_bytes
 from woodpecker.streaming.node.memory import MemoryBudget
 from woodpecker.streaming.node.sequencer import Sequencer

@@ -9,11 +9,11 @@ from dataclasses import replace
 
 from msgspec import structs
 
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.scheduler import Kind
+from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import WoodpeckerError
-from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.scheduler import Kind
-from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action

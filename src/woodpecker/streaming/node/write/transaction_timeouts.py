@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 
+from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.write.orders import judge_abort
 from woodpecker.streaming.core.write.transactions import Expiry

@@ -1,0 +1,46 @@
+"""Presents settings with their defaults and sources, for DescribeConfigs and CreateTopics."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from woodpecker.kafka.broker_settings import BrokerSettings
+from woodpecker.kafka.ports import Topic
+from woodpecker.kafka.topics.topic_settings import MAX_BYTES, SETTINGS, Setting, Type, caveats
+from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.core.channels.topic_attributes import RETENTION
+
+# Kafka's numbers for where a value comes from.
+OF_TOPIC, OF_CLUSTER, OF_BROKER, DEFAULT, OF_GROUP = 1, 3, 4, 5, 8
+
+
+def described(
+    known: Mapping[str, Setting], given: Mapping[str, str], source: int
+) -> list[SettingResponse]:
+    """Return the settings that are given or have a default, ordered by name."""
+    values = {name: one.default for name, one in known.items() if one.default is not None}
+    return [
+        SettingResponse(
+            name=name,
+            value=value,
+            config_source=source if name in given else DEFAULT,
+            config_type=known[name].type if name in known else Type.STRING,
+        )
+        for name, value in sorted({**values, **given}.items())
+    ]
+
+
+def described_topic(broker: BrokerSettings, topic: Topic) -> list[SettingResponse]:
+    """Return the settings of a topic, including those that it has inherited."""
+    shown = described(SETTINGS, topic.settings, OF_TOPIC)
+    reasons = caveats(topic.settings, topic.active)
+    for one in shown:
+        if one.name in reasons:
+            one.documentation = f"Not enforced: {reasons[one.name]}."
+        is_inherited = one.name == RETENTION and one.config_source == DEFAULT
+        if is_inherited and topic.inherited_retention_ms not in (None, one.value):
+            one.value, one.config_source = topic.inherited_retention_ms, OF_CLUSTER
+        is_inherited = one.name == MAX_BYTES and one.config_source == DEFAULT
+        if is_inherited and one.value != str(broker.batch_max_bytes):
+            one.value, one.config_source = str(broker.batch_max_bytes), OF_BROKER
+    return shown

@@ -1,0 +1,224 @@
+"""Stores the snapshots of channels' replicas in a plain log, by ``log/rules/channel_snapshots.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.log.cursor import cursors_of, ordinary_cursors
+from woodpecker.log.environment import Environment
+from woodpecker.log.formats import records
+from woodpecker.log.metadata.cursors import StoredCursor
+from woodpecker.log.objects import LogObjects
+from woodpecker.log.replicas import snapshot_leftovers
+from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, read_parts
+from woodpecker.log.replicas.snapshots import SnapshotFile, upload
+from woodpecker.log.rules import channel_snapshots, snapshots
+from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, Place
+from woodpecker.log.rules.service_logs import check_free
+from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.staleness import StaleMetadata
+from woodpecker.log.upkeep import holds
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChannelSnapshotId(SnapshotId):
+    """A snapshot of a channel's replica, whose ``seq`` is the snapshot's number."""
+
+    channel: str
+
+    def __str__(self) -> str:
+        return f"snapshot {self.seq} of replica {self.replica!r} of channel {self.channel!r}"
+
+
+def _id_of(owner: Owner, snapshot: Snapshot) -> ChannelSnapshotId:
+    return ChannelSnapshotId(replica=owner.replica, seq=snapshot.seq, channel=owner.channel)
+
+
+def listings_in(cursors: Iterable[StoredCursor]) -> list[Listing]:
+    """Return the lists that some of a log's cursors hold."""
+    found = []
+    for one in cursors:
+        if one.cursor is not None and one.name.startswith(snapshots.CURSOR_PREFIX):
+            # Other data belongs to the log's own replicas, or to a newer version.
+            with suppress(Corrupt, InvalidRequest):
+                found.append(records.decode_listing(one.cursor.data))
+    return found
+
+
+class SnapshotLog:
+    """A log as the place of such snapshots. Every method can raise the errors of the store."""
+
+    def __init__(self, env: Environment, name: str, log_id: str) -> None:
+        self.env = env
+        self.name = name
+        self._log_id = log_id
+        self._objects = LogObjects(env, name, log_id)
+
+    async def listings(self) -> list[Listing]:
+        """Read the lists of all replicas."""
+        return listings_in(await ordinary_cursors(self.env, self._log_id))
+
+    async def kept(self, owner: Owner) -> Kept:
+        """Read one list. Raises: InvalidRequest if it is that of an earlier channel of this name."""
+        check_free(await self.env.catalog.read(self.name, log_id=self._log_id))
+        stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
+        return self._kept_in(stored.cursor, owner)
+
+    async def head(self, owner: Owner, snapshot: Snapshot) -> Head:
+        """Read where a snapshot stands. Raises: Corrupt."""
+        head = await self._read_head(channel_snapshots.head_name(owner.name, snapshot))
+        if (head.owner, head.snapshot) != (owner, snapshot):
+            where = f"log {self.name!r}: snapshot {snapshot.seq} of {owner}"
+            raise Corrupt(f"{where} has the positions of another snapshot", where=where)
+        return head
+
+    async def head_if_intact(self, owner: Owner, snapshot: Snapshot) -> Head | None:
+        """Like ``head``, but return None for damage."""
+        with _unless_damaged():
+            return await self.head(owner, snapshot)
+        return None
+
+    async def is_intact(self, head: Head) -> bool:
+        """Read a snapshot's parts, and return whether none is missing or wrong."""
+        with _unless_damaged():
+            await self.download(head, None)
+            return True
+        return False
+
+    async def stored_heads(self) -> list[Head]:
+        """Read the intact heads of all snapshots, listed or not."""
+        heads = []
+        for one in await self._objects.list(snapshots.OBJECT_PREFIX):
+            if one.name.endswith(channel_snapshots.HEAD):
+                with _unless_damaged():
+                    heads.append(await self._read_head(one.name))
+        return heads
+
+    async def verify(self) -> tuple[list[SnapshotId], list[SnapshotId]]:
+        """Read all listed snapshots, and return the intact and the damaged ones.
+
+        Raises: Corrupt: all snapshots of a replica are damaged.
+        """
+        intact, damaged = list[SnapshotId](), list[SnapshotId]()
+        for listing in await self.listings():
+            owner, bad = listing.owner, []
+            for one in listing.kept:
+                head = await self.head_if_intact(owner, one)
+                if head is not None and await self.is_intact(head):
+                    intact.append(_id_of(owner, one))
+                else:
+                    bad.append(one)
+            # Objects are also missing if a saver has replaced their snapshot meanwhile.
+            kept = await self.kept(owner) if bad else ()
+            damaged += [_id_of(owner, one) for one in bad if one in kept]
+            if kept and all(one in bad for one in kept):
+                where = f"log {self.name!r}: the snapshots of {owner}"
+                raise Corrupt(f"{where} are all damaged: {ADVICE}", where=where)
+        return intact, damaged
+
+    async def _read_head(self, name: str) -> Head:
+        where = f"log {self.name!r}: object {name}"
+        try:
+            data = await self._objects.get(name)
+        except NotFound as error:
+            await self.env.catalog.read(self.name, log_id=self._log_id)
+            raise Corrupt(f"{where} is missing", where=where) from error
+        return records.decode_snapshot_head(data, where=where)
+
+    async def download(self, head: Head, file: SnapshotFile | None) -> None:
+        """Check a snapshot's parts, and write them to a file if there is one. Raises: Corrupt."""
+        if file is not None:
+            file.seek(0)
+            file.truncate()
+        take = len if file is None else file.write
+        name, named = head.owner.name, _id_of(head.owner, head.snapshot)
+        await read_parts(self._objects, self.name, name, head.snapshot, take, named=named)
+        if file is not None:
+            file.seek(0)
+
+    async def upload(
+        self, owner: Owner, number: int, file: SnapshotFile, places: tuple[Place, ...], count: int
+    ) -> Head:
+        """Store a snapshot of ``count`` messages, without listing it."""
+        snapshot = await upload(self.env, self.name, self._log_id, owner.name, number, file)
+        head = Head(owner=owner, snapshot=snapshot, places=places, messages=count)
+        try:
+            await self._objects.put(
+                channel_snapshots.head_name(owner.name, snapshot),
+                records.encode_snapshot_head(head),
+                storage=await self._objects.current_storage(),
+            )
+        except BaseException:
+            await self.discard(head)
+            raise
+        return head
+
+    async def discard(self, head: Head) -> None:
+        """Delete the caller's own snapshot, which will never be listed [C1071]. Raises: nothing."""
+        name, snapshot = head.owner.name, head.snapshot
+        names = [channel_snapshots.head_name(name, snapshot), *snapshots.part_names(name, snapshot)]
+        await snapshot_leftovers.discard(self.env, self.name, self._log_id, names)
+
+    async def swap(self, owner: Owner, before: Kept, after: Kept) -> bool:
+        """Replace a list unless somebody else has changed it, and return whether it is as wanted."""
+        # The snapshots need none of this log's entries.
+        position = (await self.env.catalog.read(self.name, log_id=self._log_id)).next_seq
+        data = records.encode_listing(Listing(owner=owner, kept=after))
+
+        def decide(found: records.Cursor | None) -> records.Cursor | None:
+            if self._kept_in(found, owner) != before:
+                return None
+            return replace(found or records.Cursor(position=0), position=position, data=data)
+
+        stored = await cursors_of(self.env).change(self._log_id, _cursor_of(owner), decide)
+        return stored.cursor is not None and stored.cursor.data == data
+
+    async def register(self, owner: Owner) -> None:
+        """Create an empty list if there is none, so that verify and backups know of the replica."""
+        stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
+        if [one.owner for one in listings_in([stored])] != [owner]:
+            await self.swap(owner, (), ())
+
+    async def is_held(self) -> bool:
+        """Whether a backup or an export holds the log."""
+        return await holds.is_held(self.env, self._log_id)
+
+    async def delete_garbage(self, owner: Owner, kept: Kept) -> None:
+        """Delete the objects that can never be listed any more [C253]."""
+        found = await self._objects.list(snapshots.prefix_of(owner.name))
+        garbage = [
+            one.name for one in found if channel_snapshots.is_garbage(kept, owner.name, one.name)
+        ]
+        if garbage and not await self.is_held():
+            await self._objects.delete(*garbage)
+
+    def _kept_in(self, cursor: records.Cursor | None, owner: Owner) -> Kept:
+        if cursor is None:
+            return ()
+        name = _cursor_of(owner)
+        found = records.decode_listing(cursor.data, where=f"log {self.name!r}, cursor {name!r}")
+        if found.kept and found.owner != owner:
+            raise InvalidRequest(
+                f"log {self.name!r}: the snapshots of {owner} are those of another channel with that "
+                "name, which was deleted or is in another store: give the replica another name, or "
+                f"delete them with `woodpecker cursor delete {self.name} {name} --force`"
+            )
+        return found.kept
+
+
+@contextmanager
+def _unless_damaged() -> Iterator[None]:
+    try:
+        yield
+    except StaleMetadata:
+        raise
+    except Corrupt:
+        return
+
+
+def _cursor_of(owner: Owner) -> str:
+    return snapshots.CURSOR_PREFIX + owner.name

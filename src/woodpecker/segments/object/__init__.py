@@ -1,8 +1,0 @@
-"""Segments in an object store, with one object per block.
-
-``link.py`` sends the PUTs. ``core/window.py`` decides how many may be in flight, which is called
-the window, and spreads the starts of a wide window's PUTs evenly. ``core/hedging.py`` decides when
-a slow one is sent again. The writer's queue grows with the window (``QueueGrowth`` in
-``client/group_committer.py``), and readers size their read-ahead by the same rule
-(``segments/read_ahead.py``). Both borrow their memory from the budget in ``host/memory.py``.
-"""

@@ -1,4 +1,0 @@
-"""Faults on real processes and real stores: kills, pauses, fights and outages, with a verifier.
-
-``python -m woodpecker.testing.faults --help`` lists the runs.
-"""

@@ -1,1 +1,0 @@
-"""A model of kind ``file`` over the real functions of ``woodpecker.core``."""

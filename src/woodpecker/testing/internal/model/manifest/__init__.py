@@ -1,1 +1,0 @@
-"""A model of the manifest under concurrent change, over ``core/transitions.py``."""

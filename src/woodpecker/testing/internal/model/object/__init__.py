@@ -1,1 +1,0 @@
-"""A model of kind ``object`` over the real functions of ``woodpecker.core``."""

@@ -1,0 +1,438 @@
+"""Restores one topic of a backup into a running service.
+
+Its messages go straight into a new log, and never pass through a member. The service then adopts
+that log, so the topic appears whole or not at all [C245].
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import replace
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.runtime.waves import in_pool
+from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.log.client import Client
+from woodpecker.log.formats.records import digest_of
+from woodpecker.log.handle import Log
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
+from woodpecker.streaming.client.environment import Environment as Service
+from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS, VCHANNELS
+from woodpecker.streaming.core.archive.merging import slice_bytes_of
+from woodpecker.streaming.core.backup import extracting as rules
+from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
+from woodpecker.streaming.core.backup.expiry import AgeLimits, span_of
+from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
+from woodpecker.streaming.core.channels import default_retention
+from woodpecker.streaming.core.channels.modes import mode_of
+from woodpecker.streaming.core.channels.topic_attributes import repaired
+from woodpecker.streaming.core.features import GROWTH_CUTS, JOINS, PARTIAL_RESTORES, needs_level
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.groups.records import home_of
+from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
+from woodpecker.streaming.core.splits.layout import log_of
+from woodpecker.streaming.metadata.homes import find_homes
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
+from woodpecker.streaming.node.upkeep.forks import save_fork
+from woodpecker.streaming.requests import Channel, Locate
+from woodpecker.streaming.requests.backup import (
+    BeginRestore,
+    FinishRestore,
+    RestoreGroup,
+    RestoreShareGroup,
+)
+from woodpecker.tables.iceberg.core.names import table_of
+from woodpecker.tools.backup import comparing
+from woodpecker.tools.backup.extracting import BackedUpService, copy_entry
+from woodpecker.tools.backup.new_log import SETTINGS, ArchiveWriter, new_log
+from woodpecker.tools.backup.problems import Losses
+
+GROUPS_AT_ONCE = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoredChannel:
+    """What a restore has brought back. Queues count as subscriptions."""
+
+    partitions: int
+    messages: int
+    bytes: int
+    groups: tuple[str, ...]
+    subscriptions: tuple[str, ...]
+
+
+class ChannelRestore:
+    """Restores the topic ``name`` of a backup as ``new_name``.
+
+    Args:
+        service: reaches the service of the client's store, as a member does.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        service: Service,
+        backup: BackedUpService,
+        name: str,
+        new_name: str,
+        losses: Losses,
+    ) -> None:
+        self._client = client
+        self._env = env = client.environment
+        self._service = service
+        self._records = StreamRecords(env.catalog.store, env.runtime)
+        self._backup = backup
+        self._partitions = backup.partitions(name)
+        self._name = new_name
+        self._request = REQUEST_PREFIX + digest_of(f"{backup.identity} {name}".encode())
+        self._what = f"restore channel {new_name!r}"
+        self._losses = losses
+        self._sources: list[Fold] = []  # the fold of each partition's log
+        self._missing: list[tuple[int, BroadcastCopy]] = []  # with the vcids in the backup
+
+    async def run(self, ages: AgeLimits) -> RestoredChannel | None:
+        """Restore the topic, or return None if an earlier run has and its messages are the same.
+
+        Raises:
+            AlreadyExists: another channel has the name, or this one has other messages.
+            Corrupt: the backup lacks something of it. Nothing is restored.
+            OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
+        """
+        await self._load_sources()
+        topic = await self._topic(ages)
+        if await self._is_there(topic, ages):
+            return None
+        try:
+            return await self._restore(topic)
+        except AlreadyExists:
+            # The last request of a killed run may have taken effect only after the check above.
+            record = (await self._records.load(VCHANNELS.key(self._name))).record
+            if (
+                record is not None
+                and record.request == self._request
+                and await self._is_there(topic, ages)
+            ):
+                return None
+            raise
+
+    async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
+        homes, decided = await self._homes()
+        mode, count = mode_of(topic.attributes), topic.partitions
+        begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
+        vcid = (await ask_coordinator(self._service, begin, self._what)).vcid
+        fold, now_us = self._first_fold(topic, vcid), self._env.runtime.now_us()
+        wanted = RestoredLog(
+            channel=topic.name,
+            vcid=vcid,
+            log_id=self._env.runtime.token(),
+            term=term_after_restore([fold.term], now_us),
+            started_ms=now_us // 1000,
+        )
+        async with new_log(self._env, wanted, mode, fold.next_seq) as log:
+            await self._copy_messages(log, fold, vcid, decided)
+            rules.finish_growth(fold)
+            originals = await self._originals(vcid)
+            last = (await self._records.load(VCHANNELS.key(topic.name))).record
+            await save_fork(
+                log, fold, wanted.term, is_loss=False, originals=originals,
+                follows_other=last is not None and last.vcid not in originals[vcid],
+            )  # fmt: skip
+            await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
+            groups = await self._restore_groups(homes, fold, vcid, decided)
+            finish = FinishRestore(
+                name=topic.name,
+                request=self._request,
+                vcid=vcid,
+                pchannel=log.name.removeprefix(log_of("")),
+                partitions=count,
+                attributes=topic.attributes,
+                retention_age_s=topic.retention_age_s,
+                own_log=topic.own_log,
+                covered=topic.covered,
+                first_partitions=topic.first_partitions,
+                single_subscriptions=topic.single_subscriptions,
+            )
+            await ask_coordinator(self._service, finish, self._what, changes=True)
+        slices = [one for archive in fold.archives.values() for one in archive.slices]
+        # A slice can begin with messages that were trimmed.
+        counts = (
+            min(sum(one.messages for one in fold.archives.of(vcid).slices), ends.next - ends.start)
+            for vcid, ends in fold.offsets.items()
+        )
+        return RestoredChannel(
+            partitions=count,
+            messages=sum(counts),
+            bytes=sum(one.content_bytes for one in slices),
+            groups=tuple(groups),
+            subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
+        )
+
+    async def _originals(self, first: int) -> dict[int, dict[int, int]]:
+        """Return whose positions each partition accepts, and up to which seq [C802]."""
+        holders = [self._backup.holder(one) for one in self._partitions]
+        histories = {one: await self._backup.history(one) for one in sorted(set(holders))}
+        return {
+            first + index: histories[holders[index]].originals_of(old.vcid)
+            | {old.vcid: self._sources[index].next_seq}
+            for index, old in enumerate(self._partitions)
+        }
+
+    async def _load_sources(self) -> None:
+        for pchannel in sorted({self._backup.holder(one) for one in self._partitions}):
+            self._losses.check_whole(self._backup.contents, log_of(pchannel))
+        self._losses.check_moment(self._backup.contents)
+        for one in self._partitions:
+            self._sources.append(await self._backup.fold(self._backup.holder(one)))
+            if one.vcid not in self._sources[-1].vchannels:
+                raise NotFound(
+                    f"channel {one.name!r} was deleted during the backup: use an older one"
+                )
+        folds = {one.vcid: fold for one, fold in zip(self._partitions, self._sources, strict=True)}
+        self._missing = rules.missing_copies(self._backup.unfinished_broadcasts(), folds)
+
+    async def _is_there(self, wanted: VchannelRecord, ages: AgeLimits) -> bool:
+        """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
+        record = (await self._records.load(VCHANNELS.key(self._name))).record
+        if record is None or record.state in (Life.DELETED, Life.DELETING):
+            return False
+        if record.request != self._request:
+            raise await self._refusal(record, "")
+        finish = FinishRestore(
+            name=record.name,
+            request=record.request,
+            vcid=record.vcid,
+            pchannel=record.pchannel,
+            partitions=record.partitions,
+        )
+        try:
+            topic = await ask_coordinator(self._service, finish, self._what, changes=True)
+        except NotFound:
+            # The earlier run had given up before the service adopted its log.
+            return False
+        partitions = await Mirrors(self._service).partitions(topic)
+        changes = comparing.Changes("channel", self._name, ages)
+        if difference := await self._difference(record, wanted, partitions, changes):
+            raise await self._refusal(record, difference)
+        changes.warn()
+        return True
+
+    async def _difference(
+        self,
+        found: VchannelRecord,
+        wanted: VchannelRecord,
+        partitions: Sequence[Channel],
+        changes: comparing.Changes,
+    ) -> str:
+        """Compare the topic that an earlier run has restored with what this one would make."""
+        if text := changes.age_difference(found.retention_age_s, wanted.retention_age_s):
+            return text
+        if found.partitions != wanted.partitions:
+            return "has more partitions than in the backup"
+        if dict(found.attributes) != dict(wanted.attributes):
+            changes.note("settings")
+        mirrors = Mirrors(self._service)
+        states = await mirrors.describe(partitions)
+        ends = [
+            source.offsets.get(one.vcid)
+            for one, source in zip(self._partitions, self._sources, strict=True)
+        ]
+        added = Counter(vcid for vcid, _ in self._missing)
+        if len(states) != len(ends) or any(
+            end is not None and (state.end != end.next + added[one.vcid] or state.start > end.start)
+            for one, state, end in zip(self._partitions, states, ends, strict=True)
+        ):
+            return "has been written to or trimmed since it was restored"
+        fold, (homes, decided) = self._first_fold(wanted, found.vcid), await self._homes()
+        now = {old.vcid: state for old, state in zip(self._partitions, states, strict=True)}
+        for home in homes:
+            groups = rules.offsets_of_groups(home, now, decided, is_mirror=bool(fold.mirrors))
+            for name, offsets in groups:
+                saved = {now[v].vcid: min(one.offset, now[v].end) for v, one in offsets.items()}
+                if not saved.items() <= (await mirrors.group(name, partitions)).offsets.items():
+                    changes.note(f"offsets of group {name!r}")
+        return await comparing.partitions_difference(self._client, partitions, fold, changes)
+
+    async def _refusal(self, found: VchannelRecord, difference: str) -> AlreadyExists:
+        """Return the error for a channel that is in the way."""
+        old, count, newer = self._partitions[0], None, 0
+        is_same = found.request == self._request or (found.vcid, found.request) == (
+            old.vcid,
+            old.request,
+        )
+        with suppress(WoodpeckerError):
+            names = [partition_name(found.name, at) for at in range(found.partitions)]
+            located = await ask_coordinator(self._service, Locate(names=names), self._what)
+            states = await Mirrors(self._service).describe(located.channels)
+            count = sum(one.end - one.start for one in states)
+            saved = (
+                max(0, min(state.end, source.offsets[one.vcid].next) - state.start)
+                for state, one, source in zip(states, self._partitions, self._sources, strict=False)
+                if one.vcid in source.offsets
+            )
+            newer = count - sum(saved) if is_same else 0
+        if not is_same:
+            difference = "is not the one that this backup has"
+        text = f"channel {self._name!r} exists" + (f", and {difference}" if difference else "")
+        return AlreadyExists(f"{text}. {comparing.advice('channel', old.name, count, newer)}")
+
+    async def _homes(self) -> tuple[list[Fold], set[rules.Txn]]:
+        """Return the folds with the backup's groups, and the transactions that are to commit."""
+        homes, lost = await self._backup.homes()
+        self._losses.note("offsets of its groups and its last transactions may be missing", lost)
+        return homes, set[rules.Txn]().union(*map(rules.committing, homes))
+
+    def _left_out(self) -> set[str]:
+        """Name the subscriptions of sinks if the topic gets a new name, which no sink knows."""
+        if self._partitions[0].name == self._name:
+            return set()
+        return {
+            name
+            for one, source in zip(self._partitions, self._sources, strict=True)
+            for _, name in source.subscriptions.keys_of(one.vcid)
+            if table_of(name) is not None
+        }
+
+    async def _topic(self, ages: AgeLimits) -> VchannelRecord:
+        """Return the record of the topic with the name and the settings that it will have."""
+        old = self._partitions[0]
+        attributes, age_s = repaired(old.attributes, old.retention_age_s)
+        if old.name != self._name:
+            # No copier knows the new name.
+            attributes = tuple(one for one in attributes if not one[0].startswith(MIRROR_PREFIX))
+        if default_retention.inherited_ms(attributes) is not None:
+            defaults = (await self._records.load(TOPIC_DEFAULTS)).record
+            default_ms = None if defaults is None else defaults.retention_ms
+            attributes, age_s = default_retention.following(
+                attributes, default_retention.FOREVER if default_ms is None else default_ms
+            )
+        left_out = self._left_out()
+        topic = replace(
+            old,
+            name=self._name,
+            attributes=attributes,
+            retention_age_s=age_s,
+            single_subscriptions=tuple(
+                one for one in old.single_subscriptions if one not in left_out
+            ),
+        )
+        spans = map(span_of, self._sources, (one.vcid for one in self._partitions))
+        return ages.of_topic(topic, filter(None, spans))
+
+    def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
+        """Return the fold of the new log, still without messages."""
+        fold = rules.fold_after(self._sources, PARTIAL_RESTORES, len(self._missing))
+        left_out = self._left_out()
+        for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
+            rules.add_partition(
+                fold, topic, first + index, index, source, old.vcid, without=left_out
+            )
+        return fold
+
+    async def _copy_messages(
+        self, log: Log, fold: Fold, first: int, decided: Container[rules.Txn]
+    ) -> None:
+        writer, by_log = (
+            ArchiveWriter(self._env, log, fold.last_tick),
+            defaultdict[str, dict[int, int]](dict),
+        )
+        for index, one in enumerate(self._partitions):
+            by_log[self._backup.holder(one)][one.vcid] = first + index
+        features = (await self._records.load(FEATURES)).record
+        # Members below this level would load a large slice whole [C578].
+        has_joins = features is not None and features.level >= JOINS
+        if fold.growths and (features is None or features.level < GROWTH_CUTS):
+            raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))
+        for pchannel, new in by_log.items():
+            source = await self._backup.fold(pchannel)
+            sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}
+            async with aclosing(self._backup.slices(pchannel, list(new))) as slices:
+                async for old, reader, data in slices:
+                    if data is not None:
+                        await writer.add_slice(new[old], reader.of, data)
+                    elif has_joins:
+                        await writer.add_large(new[old], reader)
+                    else:
+                        await writer.add_divided(new[old], reader, sizes[old])
+            rest = await self._backup.rest(pchannel, list(new), decided)
+            async with aclosing(rest.entries()) as entries:
+                async for old, entry in entries:
+                    await writer.add_entry(new[old], entry, sizes[old])
+            added = Counter[int]()
+            # They take the last seqs and ticks before the new log.
+            for back, (old, copy) in enumerate(self._missing, -len(self._missing)):
+                if old in new:
+                    offset = source.offsets[old].next + added[old]
+                    seq, tick = fold.next_seq + back, fold.last_tick + 1 + back
+                    entry = copy_entry(copy, offset=offset, seq=seq, tick=tick, term=fold.term)
+                    await writer.add_entry(new[old], entry, sizes[old])
+                    added[old] += 1
+            await writer.flush()
+            for old, vcid in new.items():
+                rules.add_messages(
+                    fold,
+                    vcid,
+                    source,
+                    old,
+                    writer.slices[vcid],
+                    writer.objects,
+                    begin=rest.begin,
+                    end=rest.offsets[old],
+                    added=added[old],
+                )
+
+    async def _restore_groups(
+        self, homes: Sequence[Fold], fold: Fold, first: int, decided: Container[rules.Txn]
+    ) -> list[str]:
+        """Give the groups their places before any of their members can find the topic."""
+        old = self._partitions[0]
+        new = {one.vcid: first + index for index, one in enumerate(self._partitions)}
+        requests: list[RestoreGroup | RestoreShareGroup] = []
+        for home in homes:
+            requests += [
+                RestoreGroup(
+                    pchannel="",
+                    group=name,
+                    vcids=[new[vcid] for vcid in offsets],
+                    # A backup without a cut may have a commit, but not its messages [C46].
+                    offsets=[
+                        min(one.offset, fold.offsets[new[vcid]].next)
+                        for vcid, one in offsets.items()
+                    ],
+                    metadata=[one.metadata for one in offsets.values()],
+                )
+                for name, offsets in rules.offsets_of_groups(
+                    home, new, decided, is_mirror=bool(fold.mirrors)
+                )
+            ]
+            requests += [
+                RestoreShareGroup(
+                    pchannel="",
+                    group=name,
+                    topic=self._name,
+                    first_vcid=first,
+                    partitions=known.partitions,
+                    applied=tuple(known.applied.items()),
+                    settings=tuple(group.settings.items()),
+                )
+                for name, group in home.share_groups.items()
+                if (known := group.topics.get(old.name)) and known.vcid == old.vcid
+            ]
+        count = await find_homes(self._records) if requests else 0
+
+        async def send(request: RestoreGroup | RestoreShareGroup) -> None:
+            home, what = f"p{home_of(request.group, count)}", f"restore group {request.group!r}"
+            try:
+                await ask_owner(
+                    self._service, home, replace(request, pchannel=home), what, changes=True
+                )
+            except InvalidRequest as error:
+                self._losses.note("a group cannot continue where it was", [error])
+
+        await in_pool(send, requests, GROUPS_AT_ONCE)
+        return sorted(one.group for one in requests)

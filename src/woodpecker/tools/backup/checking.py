@@ -1,0 +1,68 @@
+"""Checks the objects of pchannels against the checksums that the service has stored for them [C244].
+
+An object of the archive holds the slices of many channels, and only a fold knows where each begins
+and what its checksum is. So the folds are added first, and an object is then checked slice by slice
+as its bytes pass, which also lets an error name the damaged channel.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import partial
+from typing import NamedTuple
+
+from woodpecker.log.integrity.large_objects import LARGE_BYTES, Check, Checks
+from woodpecker.streaming.codec.forks import decode_fork
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.archive.rules import name_of
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.splits.layout import log_of
+from woodpecker.streaming.node.archive.checked_blocks import Kept, checking_slice, kept_in
+from woodpecker.streaming.node.upkeep import forks
+
+
+class _ListedSlice(NamedTuple):
+    """A slice, with the part of it that its channel still needs. Damage elsewhere loses nothing."""
+
+    channel: str
+    kept: Kept
+    of: Slice
+
+
+class ObjectChecks:
+    """Knows the slices in each object of the archives. A child's slices may be in its ancestors'.
+
+    Checkpoints are not checked here, because a copy only lists those whose digest is right. A
+    damaged part of the offset index is noticed when it is read, and only makes that slower.
+    """
+
+    def __init__(self) -> None:
+        # By the pchannel that stores the object, and then by the object's name.
+        self._slices = defaultdict[str, dict[str, list[_ListedSlice]]](dict)
+
+    def add(self, pchannel: str, fold: Fold) -> None:
+        """Note the slices that a log lists."""
+        for vcid, archive in fold.archives.items():
+            if not archive.slices:
+                continue
+            channel, kept = fold.vchannels[vcid].name, kept_in(fold, vcid)
+            for one in archive.slices:
+                stored = fold.archive_objects[one.token]
+                objects = self._slices[stored.stored_in or pchannel]
+                objects.setdefault(name_of(stored), []).append(_ListedSlice(channel, kept, one))
+
+    def of(self, pchannel: str, name: str) -> Checks:
+        """Return the checks for an object of a pchannel's log."""
+        where = f"log {log_of(pchannel)!r} object {name}"
+        if name.startswith(forks.PREFIX):
+            return {0: partial(_checking_fork, where)}
+        # If several folds list a slice, the key leaves only the check of the one added last.
+        return {
+            one.at: partial(checking_slice, one, kept, f"channel {channel!r} is damaged in {where}")
+            for channel, kept, one in self._slices[pchannel].get(name, ())
+        }
+
+
+def _checking_fork(where: str) -> Check:
+    """Ask for the whole object, which is small. Decoding it raises Corrupt if it is damaged."""
+    decode_fork((yield LARGE_BYTES), where=where)

@@ -1,0 +1,192 @@
+"""Restores a whole backup as a new store, or one plain log of it into any store."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.log.client import Client
+from woodpecker.log.environment import Environment
+from woodpecker.log.export.export import ExportReport
+from woodpecker.log.export.import_file import PASSES, import_frames
+from woodpecker.log.formats.records import RestoreRecord
+from woodpecker.log.handle import Log
+from woodpecker.log.rules.manifest import Options, Segment
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.core.backup.expiry import AgeLimits
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.tools.backup.catalog import Finished
+from woodpecker.tools.backup.index import Backup, Meter, Told
+from woodpecker.tools.backup.place import BackupRepository
+from woodpecker.tools.backup.problems import as_one, texts_of
+from woodpecker.tools.backup.service import restore_service
+from woodpecker.tools.backup.sources import Source, open_backup, open_directory
+
+MOST_SHOWN = 5
+IF_LOST = (
+    "Everything else is restored, but nothing can write to the store. Delete it and restore "
+    "another backup, or repeat this command with --accept-loss to use it as it is"
+)
+
+_log = logging.getLogger("woodpecker.backup")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """What the owner has decided.
+
+    Attributes:
+        accepts_loss: the new store may be used although something could not be restored.
+        keeps_expired: as in ``AgeLimits``.
+    """
+
+    accepts_loss: bool = False
+    keeps_expired: bool | None = None
+
+
+DEFAULTS = Choices()
+
+
+async def restore(
+    client: Client,
+    directory: Path,
+    told: Told,
+    *,
+    choices: Choices = DEFAULTS,
+    meter: Meter | None = None,
+) -> Backup:
+    """Restore the backup in a directory. Raises: as ``open_directory`` and ``restore_all``."""
+    source = await open_directory(directory)
+    await restore_all(client, source, told, choices, meter=meter)
+    return source.index.backup
+
+
+async def restore_from(
+    client: Client,
+    place: BackupRepository,
+    chosen: Finished,
+    told: Told,
+    *,
+    meter: Meter | None = None,
+) -> None:
+    """Restore a backup of a place, to which nothing is written. Raises: as ``restore_all``."""
+    await restore_all(client, await open_backup(place, chosen), told, meter=meter)
+
+
+async def restore_all(
+    client: Client,
+    source: Source,
+    told: Told,
+    choices: Choices = DEFAULTS,
+    *,
+    meter: Meter | None = None,
+) -> None:
+    """Restore the logs and channels of a backup into a store that has none.
+
+    Raises:
+        InvalidRequest: the store is in use. Other errors are those of ``client.import_log``.
+        Corrupt: the backup lacks something. Everything else is restored, but the store stays
+            marked as unfinished [C229].
+
+    Cancellation: some logs may have been restored. Delete the store and start again.
+    """
+    env, identity = client.environment, source.index.digest
+    records = StreamRecords(env.catalog.store, env.runtime)
+    mark = (await records.load(codec.RESTORE)).record
+    if mark is not None and mark.backup == identity and not mark.is_finished:
+        problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in mark.lacks]
+    else:
+        await _refuse_used(client)
+        await records.change(codec.RESTORE, lambda _: RestoreRecord(is_finished=False))
+        if meter is not None:
+            meter.expect(PASSES * source.size_bytes())
+        try:
+            problems = await _restore(client, source, told, choices, meter)
+        except WoodpeckerError as error:
+            error.args = (f"{error}; delete the new store before you try again",)
+            raise
+    lacks = texts_of(problems)
+    is_finished = choices.accepts_loss or not lacks
+    mark = RestoreRecord(is_finished=is_finished, backup=identity, lacks=lacks)
+    await records.change(codec.RESTORE, lambda _: mark)
+    if not is_finished:
+        raise as_one(f"{source.where} cannot be restored whole", problems, IF_LOST)
+    for text in lacks:
+        _log.warning("accepted as lost: %s", text)
+
+
+async def _refuse_used(client: Client) -> None:
+    env = client.environment
+    await env.require_whole()
+    env.is_known_whole = False
+    if await client.list_logs() or await env.catalog.store.list(codec.ROOT, limit=1):
+        raise InvalidRequest(
+            f"{env.url} has logs or channels already: restore into a new store, or bring single "
+            "ones into this store with --channel NAME or --log NAME"
+        )
+
+
+async def _restore(
+    client: Client, source: Source, told: Told, choices: Choices, meter: Meter | None
+) -> list[WoodpeckerError]:
+    """Restore what the backup has, and return what it lacks."""
+    env, backup, logs = client.environment, source.index.backup, dict[str, Log]()
+    ages = AgeLimits(env.runtime.now_us(), keeps_expired=choices.keeps_expired)
+    problems: list[WoodpeckerError] = [Corrupt(one, where=source.where) for one in backup.faults]
+    for name in backup.logs:
+        try:
+            report = await restore_log(env, source, name, name, ages, meter)
+        except Corrupt as error:
+            await source.check_kept()
+            problems.append(as_one(f"log {name!r} is missing", [error]))
+        else:
+            told(name, report)
+            logs[name] = await client.open_log(name)
+    problems += await restore_service(client, backup, logs, ages)
+    warn_of_retention(ages)
+    return problems
+
+
+async def restore_log(
+    env: Environment, source: Source, name: str, new_name: str, ages: AgeLimits, meter: Meter | None
+) -> ExportReport:
+    """Import one log of a backup. Raises: as ``client.import_log``."""
+    adjust = partial(restored_options, ages, new_name)
+    async with source.frames(name, None if meter is None else meter.advance) as frames:
+        return await import_frames(env, new_name, frames, adjust=adjust)
+
+
+def restored_options(
+    ages: AgeLimits, name: str, options: Options, segments: Sequence[Segment]
+) -> Options:
+    """Return the options that a log with these segments gets [C247]."""
+    spans = [
+        (one.first_timestamp_us, one.last_timestamp_us)
+        for one in segments
+        if one.end is not None and one.end.seq > one.base_seq
+    ]
+    is_removed = ages.removes("log", name, options.retention_age_s, spans)
+    return replace(options, retention_age_s=None) if is_removed else options
+
+
+def warn_of_retention(ages: AgeLimits) -> None:
+    """Say what the age limits mean for the restored messages [C247]."""
+    for (kind, name), age_s in ages.removed.items():
+        _log.warning(
+            "retention would have emptied much of %s %s at once, so it now has no age limit. To "
+            "set that again, run `woodpecker %s alter %s --retention-age-s %d`",
+            kind, name, kind, name, age_s,
+        )  # fmt: skip
+    if ages.expiring:
+        names = ", ".join(" ".join(one) for one in ages.expiring[:MOST_SHOWN])
+        more = len(ages.expiring) - MOST_SHOWN
+        _log.warning(
+            "retention will remove the oldest messages of %s%s, which have passed the age limit. "
+            "To keep them, restore with --keep-expired, under another name or into a new store",
+            names, f" and {more} more" if more > 0 else "",
+        )  # fmt: skip

@@ -1,0 +1,437 @@
+"""Decides whether topics are ready for promotion. The dry run, ``status`` and ``promote`` all ask it.
+
+After a promotion, every group must read exactly what it would have read from the source.
+
+- [C272] Each group that has not committed in a partition here has the source's offset there, or
+  none if the source has none. No group has read further in the source than here.
+- [C273] No group may still move its offsets in the source, as far as the source shows that.
+- [C274] The limits that promotion puts in force remove nothing that the source still has, and no
+  group has yet to begin on messages that compaction may have removed only here.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, replace
+
+from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.base.text import counted, first_few
+from woodpecker.streaming.core.channels.topic_attributes import POLICY, RETENTION, policy_words
+from woodpecker.streaming.core.channels.topic_policy import MIN_LAG, RETENTION_BYTES
+from woodpecker.streaming.core.mirror.health import last_complete_ms
+from woodpecker.tools.mirror.core import findings as kinds
+from woodpecker.tools.mirror.core.facts import (
+    Facts,
+    GroupFacts,
+    Key,
+    Stage,
+    TopicFacts,
+    first_problem,
+)
+from woodpecker.tools.mirror.core.findings import Finding
+from woodpecker.tools.mirror.core.rules import START_AGAIN, promotion_problem, slow_first_copy
+
+# A running copier renews the time at which a topic was complete about once a minute.
+STALE_MS = 120_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Judged(Finding):
+    """A finding with the topics that it holds up, and whether the user has overridden it."""
+
+    topics: tuple[str, ...]
+    is_allowed: bool = False
+
+    @property
+    def text(self) -> str:
+        """The problem and its remedy in one line."""
+        return self.problem if self.kind == kinds.STOPPED else f"{self.problem}: {self.remedy}"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result of the check. Notes hold nothing up."""
+
+    findings: Sequence[Judged] = ()
+    notes: Sequence[str] = ()
+
+    @property
+    def blocking(self) -> list[Judged]:
+        """The findings that are not overridden."""
+        return [one for one in self.findings if not one.is_allowed]
+
+
+def check(facts: Facts, allowed: Collection[str] = ()) -> Verdict:
+    """Find all that would break the rule of this module. ``allowed`` has the keys of overrides."""
+    left = {name: _left_to_read(facts, group) for name, group in facts.groups.items()}
+    found = [one for topic in facts.topics.values() for one in _of_topic(facts, topic, left)]
+    found += [one for group in facts.groups.values() for one in _of_group(facts, group)]
+    found += [Judged(**asdict(one), topics=_topics_of(facts, one)) for one in facts.of_acls]
+    return Verdict(
+        [
+            replace(one, is_allowed=one.key in allowed and one.kind not in kinds.FINAL)
+            for one in found
+        ],
+        list(_notes(facts)),
+    )
+
+
+def quiet_readers(facts: Facts) -> list[str]:
+    """Return the groups that show no sign of use, but have messages left to read in the source.
+
+    Only their next commit would reveal consumers that assign partitions themselves [C273].
+    """
+    return [
+        name
+        for name, group in facts.groups.items()
+        if _left_in_source(facts, group) and not _still_read(facts, group)
+    ]
+
+
+def copy_lacks(facts: Facts, topic: TopicFacts) -> str:
+    """Say what a mirror that is not stopped lacks and what to do about it, or return ""."""
+    here, there = topic.partitions_here, topic.partitions_there
+    counts = f"it has {counted(here, 'partition')} here and {there} in the source"
+    if 0 < there < here:
+        return f"{counts}: add the others to the source too, or {START_AGAIN}"
+    if here != there:
+        return f"{counts}: let `mirror run` catch up"
+    if problem := first_problem(promotion_problem(one.offsets) for one in topic.partitions):
+        return problem
+    before = facts.earlier.topics.get(topic.name) if facts.earlier else None
+    if before and not before.error and _ends(before) != _ends(topic):
+        return "it is still being written to in the source: stop its producers"
+    # Promotion has copied the earlier settings, so the check of the limits would not hold.
+    if before and facts.stage is Stage.FINAL and before.settings != topic.settings:
+        return "its settings changed in the source during the check: try again"
+    return ""
+
+
+def late_commits(
+    groups: Iterable[GroupFacts], ends: Mapping[Key, int], allowed: Collection[str]
+) -> list[str]:
+    """Describe the groups that have read on in the source since the promotion at these ends."""
+    found = []
+    for group in groups:
+        there = {key: min(group.there[key], ends[key]) for key in sorted(group.there.keys() & ends)}
+        late = {
+            key: offset
+            for key, offset in there.items()
+            if key not in group.own and group.here.get(key) != offset
+        }
+        keys = (f"{kind}:{group.name}" for kind in (kinds.ACTIVE, kinds.PENDING, kinds.UNCOPIED))
+        if late and not any(key in allowed for key in keys):
+            found.append(
+                f"group {group.name} has later offsets in the source, in {_places(late)}: "
+                f"stop its consumers, and {_reset_advice(group.name, late)}"
+            )
+    return found
+
+
+# --- topics ---
+
+
+def _of_topic(
+    facts: Facts, topic: TopicFacts, left: Mapping[str, Mapping[Key, int]]
+) -> Iterator[Judged]:
+    name = topic.name
+
+    def finding(kind: str, problem: str, remedy: str) -> Judged:
+        return Judged(kind=kind, subject=name, problem=problem, remedy=remedy, topics=(name,))
+
+    if reason := topic.stop_reason:
+        yield finding(kinds.STOPPED, f"{name}: {reason}", "see `woodpecker docs mirror-running`")
+        return
+    if topic.error:
+        problem = f"{name} cannot be checked, because {topic.error}"
+        yield finding(kinds.UNAVAILABLE, problem, "try again later, or leave it out with --exclude")
+        return
+    if facts.stage is Stage.PLAN:
+        is_first = not any(one.offsets.copied for one in topic.partitions)
+        kept_ms = topic.settings.tombstones_kept_ms
+        if is_first and (slow := slow_first_copy(name, kept_ms, topic.lag or 0)):
+            yield finding(slow.kind, f"{name}: {slow.problem}", slow.remedy)
+    elif not topic.is_mirror:
+        remedy = "mirror it, or leave it out with --exclude"
+        yield finding(kinds.MISSING, f"{name} exists only in the source", remedy)
+    elif lacking := copy_lacks(facts, topic):
+        problem, _, remedy = lacking.rpartition(": ")
+        yield finding(
+            kinds.BEHIND, f"{name}: {problem}", remedy + _copier_hint(topic, facts.now_ms)
+        )
+    if any(one.kept_from > one.offsets.start for one in topic.partitions):
+        problem = "it lacks old messages of the source, which were removed while it was promoted"
+        yield finding(kinds.TRIMMED, f"{name}: {problem}", START_AGAIN)
+    numbers, limits, raised = _over_limits(topic, facts.now_ms)
+    if numbers:
+        readers = _readers(left, {(name, at) for at in numbers})
+        yield finding(
+            kinds.RETENTION if readers else kinds.OLD_MESSAGES,
+            f"{name}: once it is promoted, {limits} may remove messages that the source still has, "
+            + (f"and {readers}" if readers else "which a consumer without a known group may need"),
+            f"raise {raised} in the source, and lower it here once those messages are read",
+        )
+    if topic.settings.tombstones_kept_ms is not None:
+        waiting = {one: left[one] for one in left if name not in facts.groups[one].moved_in}
+        young_ms = facts.now_ms - int(topic.settings.values.get(MIN_LAG, 0))
+        old = {(name, at) for at, one in enumerate(topic.partitions) if one.oldest_ms <= young_ms}
+        if readers := _readers(waiting, old):
+            yield finding(
+                kinds.COMPACTION,
+                f"{name}: compaction here may remove values and tombstones that the source still "
+                f"has, and {readers}",
+                _compaction_remedy(
+                    [facts.groups[one] for one in waiting if not old.isdisjoint(waiting[one])]
+                ),
+            )
+
+
+def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
+    complete_ms = last_complete_ms(one.health for one in topic.partitions)
+    if now_ms - complete_ms <= STALE_MS:
+        return ""
+    age_s = (now_ms - complete_ms) // 1000
+    when = f"was last complete {age_s:,} s ago" if complete_ms else "has not been complete yet"
+    return f"; it {when}, so check that `mirror run` is running"
+
+
+def _compaction_remedy(readers: Sequence[GroupFacts]) -> str:
+    """A group that was used here may read this topic from either cluster, and keeps its copies."""
+    staying = [one.name for one in readers if not one.has_moved]
+    moved = [one.name for one in readers if one.has_moved]
+    parts = (
+        [f"let {first_few(staying)} reach the end in the source, or delete such a group there"]
+        if staying
+        else []
+    )
+    if moved:
+        parts.append(
+            f"let {first_few(moved)} commit in it here if the topic's consumers have moved, and "
+            "otherwise reach the end in the source"
+        )
+    return "; ".join(parts)
+
+
+def _over_limits(topic: TopicFacts, now_ms: int) -> tuple[set[int], str, str]:
+    """Return the partitions that promotion may shorten, the settings that do it, and safe values.
+
+    Kafka removes only whole segments, so it usually keeps more than its limits say [C274].
+    """
+    values, partitions = topic.settings.values, topic.partitions
+    numbers, limits, raised = set[int](), [], []
+    if policy_words(values.get(POLICY, "")) == {"compact"}:
+        return numbers, "", ""
+    sizes = [one.size_bytes for one in partitions]
+    ages = [one.oldest_ms and now_ms - one.oldest_ms for one in partitions]
+    # The remedy of a trimmed copy is to copy it again, and the new limit must hold that too.
+    whole = [one.size_bytes + one.removed_bytes for one in partitions]
+    for setting, amounts, needed in ((RETENTION_BYTES, sizes, whole), (RETENTION, ages, ages)):
+        limit = int(values.get(setting, -1))
+        if over := {at for at, amount in enumerate(amounts) if 0 <= limit < amount}:
+            numbers |= over
+            limits.append(f"{setting}={limit}")
+            raised.append(f"{setting} well above {max(needed)}")
+    return numbers, " and ".join(limits), " and ".join(raised)
+
+
+def _left_to_read(facts: Facts, group: GroupFacts) -> dict[Key, int]:
+    """Return how many offsets a group has yet to read in each partition of its topics."""
+    kept = group.here if group.has_moved else {}
+    positions = {**kept, **group.there, **{key: group.here[key] for key in group.own}}
+    # Without an offset in a partition, it may begin at the start.
+    keys = _keys_of(facts, {name for name, _ in positions})
+    return {key: count for key in keys if (count := facts.unread(key, positions.get(key, 0)))}
+
+
+def _readers(left: Mapping[str, Mapping[Key, int]], keys: Collection[Key]) -> str:
+    """Name the groups that have messages left in these partitions, the slowest first."""
+    totals = {name: sum(own.get(key, 0) for key in keys) for name, own in left.items() if own}
+    slowest = sorted((name for name in totals if totals[name]), key=lambda name: -totals[name])
+    return first_few([f"group {name} has {totals[name]:,} left to read" for name in slowest])
+
+
+def _ends(topic: TopicFacts) -> list[int]:
+    return [one.offsets.end for one in topic.partitions]
+
+
+# --- groups ---
+
+
+def _of_group(facts: Facts, group: GroupFacts) -> Iterator[Judged]:
+    for kind, topics, problem, remedy in (*_obstacles(facts, group), *_differences(facts, group)):
+        if names := sorted(facts.topics.keys() & topics):
+            yield Judged(
+                kind=kind,
+                subject=group.name,
+                problem=f"group {group.name} {problem}",
+                remedy=remedy,
+                topics=tuple(names),
+            )
+
+
+_Case = tuple[str, Iterable[str], str, str]
+"""A kind, the topics in which it occurs, the problem and the remedy. Without topics it is void."""
+
+
+def _obstacles(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
+    """Yield the reasons for which a group's final position in the source is not known [C273]."""
+    if group.error and (group.has_copies or not group.is_denied):
+        remedy = "let the source's user describe it" if group.is_denied else "try again"
+        yield kinds.UNKNOWN, facts.topics, f"cannot be checked, because {group.error}", remedy
+    yield (
+        kinds.SHARE_GROUP,
+        group.shared,
+        f"is a share group, whose position in {first_few(group.shared & facts.topics.keys())} is not copied",
+        "let it finish in the source and delete it there, and start its consumers here before the producers",
+    )
+    yield kinds.PENDING, group.pending, "has offsets in an open transaction", "wait until it ends"
+    read = _still_read(facts, group)
+    yield (
+        kinds.ACTIVE,
+        read,
+        f"still reads {first_few(read)} from the source",
+        "stop its consumers there, or let them commit the end of every partition",
+    )
+
+
+def _left_in_source(facts: Facts, group: GroupFacts) -> int:
+    """Count what a group has yet to read in the partitions in which it has not committed here."""
+    keys = set(_keys_of(facts, _names(group.there))) - group.own
+    return sum(facts.unread(key, group.there.get(key, 0)) for key in keys)
+
+
+def _still_read(facts: Facts, group: GroupFacts) -> set[str]:
+    """Return the topics in which consumers in the source may get ahead of the copied offsets."""
+    there, subscribed = facts.checked(group.there), group.subscribed
+    if subscribed is None:
+        known = {name for name, _ in there if group.has_members}
+        subscribed = frozenset(name for name in known if name not in group.moved_in)
+    # A running consumer has a position even where it has committed none.
+    keys = [
+        key
+        for key in _keys_of(facts, subscribed)
+        if key not in there or facts.unread(key, there[key])
+    ]
+    keys += [key for key in facts.changed(group) if facts.unread(key, there[key])]
+    if facts.stage is Stage.FINAL and group.is_followed and not group.copy_error:
+        keys += _stale(facts, group)
+    return {name for name, _ in keys}
+
+
+def _stale(facts: Facts, group: GroupFacts) -> dict[Key, int]:
+    """Return the source's offsets that should be here, but are not."""
+    return {
+        key: offset
+        for key, offset in facts.checked(group.there).items()
+        if key not in group.own and group.here.get(key) != min(offset, _end_of(facts, key))
+    }
+
+
+def _differences(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
+    """Yield the ways in which a group would continue elsewhere than in the source [C272]."""
+    there, here = facts.checked(group.there), facts.checked(group.here)
+    ahead = {
+        key: offset
+        for key, offset in there.items()
+        if key in group.own and facts.unread(key, offset) < facts.unread(key, here[key])
+    }
+    yield (
+        kinds.DIVERGED,
+        _names(ahead),
+        f"has read further in the source than here, where it would repeat messages of {_places(ahead)}",
+        f"stop its consumers, and {_reset_advice(group.name, ahead)}",
+    )
+    beyond = [key for key in there if key not in group.own and there[key] > _end_of(facts, key)]
+    yield (
+        kinds.BEYOND_END,
+        _names(beyond),
+        f"has an offset beyond the end of {_places(beyond)}, and would continue at the end here",
+        "reset its offsets in the source",
+    )
+    stale = _stale(facts, group) if group.copy_error or not group.is_followed else {}
+    reason = group.copy_error or "it is a share group here, or has moved below feature level 6"
+    yield (
+        kinds.UNCOPIED,
+        _names(stale),
+        f"lacks the source's offsets in {_places(stale)}, because {reason}",
+        f"correct that, or {_reset_advice(group.name, stale)}",
+    )
+    # Copiers remove these offsets unless the group has moved [C271].
+    deleted = [
+        key
+        for key in here
+        if key not in there
+        and key[0] not in group.moved_in
+        and (group.has_moved or facts.stage is Stage.FINAL)
+    ]
+    yield (
+        kinds.DELETED,
+        _names(deleted),
+        f"has copied offsets in {_places(deleted)} that the source has deleted",
+        "choose where it continues with `woodpecker group reset`",
+    )
+
+
+def _reset_advice(group: str, offsets: Mapping[Key, int]) -> str:
+    """Say how to give a group these offsets here."""
+    commands = [
+        f"`woodpecker group reset {shlex.quote(group)} {name}:{number} {offset}`"
+        for (name, number), offset in offsets.items()
+    ]
+    return f"run {first_few(commands, shown=5)}"
+
+
+def _end_of(facts: Facts, key: Key) -> int:
+    return facts.topics[key[0]].partitions[key[1]].offsets.end
+
+
+def _keys_of(facts: Facts, topics: Iterable[str]) -> list[Key]:
+    known = facts.topics.keys() & topics
+    return [(name, at) for name in known for at in range(len(facts.topics[name].partitions))]
+
+
+def _names(keys: Iterable[Key]) -> set[str]:
+    return {name for name, _ in keys}
+
+
+def _places(keys: Iterable[Key]) -> str:
+    """Name these partitions."""
+    return first_few([f"{name}:{number}" for name, number in sorted(keys)])
+
+
+# --- the rest ---
+
+
+def _topics_of(facts: Facts, about_acls: Finding) -> tuple[str, ...]:
+    is_of_topic = about_acls.kind in ("unusable", "frozen")
+    return (about_acls.subject,) if is_of_topic else tuple(facts.topics)
+
+
+def _notes(facts: Facts) -> Iterator[str]:
+    for group in facts.groups.values():
+        if group.is_denied and not group.has_copies:
+            yield f"group {group.name} is left out, because the source's user may not describe it"
+        if facts.checked(group.there) and (others := facts.unmirrored_topics(group)):
+            yield (
+                f"group {group.name} also has offsets in topics that are not mirrored: mirror "
+                f"{first_few(others)} before you move the consumers that read them"
+            )
+    if facts.stage is not Stage.PLAN and (quiet := quiet_readers(facts)):
+        counts = (f"{name} ({_left_in_source(facts, facts.groups[name]):,})" for name in quiet)
+        yield (
+            "make sure that no consumer that assigns partitions itself still reads for a group with "
+            f"messages left to read and no member in the source: {', '.join(counts)}"
+        )
+    if unmeasured := {
+        name
+        for name in facts.topics
+        for one in facts.topics[name].partitions
+        if not one.is_measured
+    }:
+        yield (
+            f"did not check the limits on size and age of {first_few(unmeasured)}, which may remove "
+            "unread messages after a promotion: upgrade all members for that"
+        )
+    if not facts.lists_copies:
+        yield "did not look for groups that the source has deleted: upgrade this service for that"

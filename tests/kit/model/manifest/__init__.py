@@ -1,0 +1,1 @@
+"""A model of the manifest under concurrent change, over ``log/rules/transitions.py``."""

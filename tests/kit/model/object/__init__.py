@@ -1,0 +1,1 @@
+"""A model of kind ``object`` over the real functions of ``woodpecker.log.rules``."""
