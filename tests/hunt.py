@@ -98,7 +98,7 @@ def main():
     seeded = {"seeded": [*tests, f"--hunt={seconds // 3}", "-m", "new_seeds or hypothesis"]}
     limits = [f"--first={seed}", "--seeds=1000000", f"--seconds={seconds * 2 // 3 // len(KINDS)}"]
     for kind in KINDS:
-        seeded[f"sim-{kind}"] = ["woodpecker", "sim", "run", f"--kind={kind}", *limits]
+        seeded[f"sim-{kind}"] = ["tests.kit.sim", "run", f"--kind={kind}", *limits]
     with ThreadPoolExecutor() as pool:
         failed = [name for names in pool.map(failures_of, [slow, seeded]) for name in names]
     print(f"These parts failed: {', '.join(failed)}." if failed else "The hunt found nothing.")

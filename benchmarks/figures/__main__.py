@@ -23,8 +23,6 @@ from benchmarks.figures.results import RESULTS, ROOT, Failed
 from benchmarks.figures.tables import BLOCKS, PAGES, TABLES
 from tests.processes import SRC, clean_env, running
 
-# ruff: noqa: T201  it reports its progress
-
 # `make figures` puts the clients of Pulsar and Redis here.
 PEERS = ROOT / ".cache/peers"
 # A part may first have to fetch jars or to compile a client.

@@ -10,7 +10,7 @@ from pathlib import Path
 import woodpecker
 from woodpecker.base.host.machine import interpreter_build
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
 # All parts of one file agree in these. Their commits may differ, and the page names each.
 SHARED = ("version", "processor", "cores", "python", "build")

@@ -26,7 +26,6 @@ from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import Restoring
 
-# ruff: noqa: T201  the figures are its output
 RECORD_BYTES, MOST_UNCONFIRMED = 16_000, 2_000
 
 

@@ -48,8 +48,6 @@ from woodpecker.bench.stopping import run_benchmark
 from woodpecker.bench.target import open_target
 from woodpecker.errors import Unavailable, WoodpeckerError
 
-# ruff: noqa: T201  the figures are its output
-
 SYSTEMS = ("old", "new", "anchor", "joining", "512mib", "small-disk")
 JOINED_BYTES, MEMBER_BYTES, DISK_MB, DISK_KEEP_BYTES = 64_000_000, 512 << 20, 3000, 10**9
 SPARE_S = 240  # for the start and the end of a run

@@ -63,7 +63,7 @@ async def report(service, title, work, seconds):
 
 def judge(title, longest_s, note):
     verdict = "ok" if longest_s <= LIMIT_S else "TOO LONG"
-    print(f"{verdict:<9}{title:<40}{longest_s * 1000:>6.0f} ms{note}", flush=True)  # noqa: T201
+    print(f"{verdict:<9}{title:<40}{longest_s * 1000:>6.0f} ms{note}", flush=True)
     return longest_s <= LIMIT_S
 
 

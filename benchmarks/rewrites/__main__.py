@@ -9,7 +9,6 @@ import argparse
 
 from benchmarks.rewrites.model import GB, HOUR_S, MB, QUIET, Load, Topic, flood, play
 
-# ruff: noqa: T201  the figures are its output
 CAUSES = ("rounds", "merges", "joins", "moves", "purges", "checkpoints")
 
 

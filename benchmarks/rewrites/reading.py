@@ -14,7 +14,6 @@ from unittest.mock import patch
 from woodpecker.bench.distant import catch_up, kafka
 from woodpecker.bench.distant.model import run_model
 
-# ruff: noqa: T201  the figures are its output
 PARTITION_BYTES, JOINED_BYTES = 256_000_000, 100_000_000
 
 

@@ -24,7 +24,6 @@ from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.requests import Drain
 from woodpecker.streaming.settings import DEFAULTS
 
-# ruff: noqa: T201  the figures are its output
 PARTITIONS, SLICE_BYTES, FIRST_VCID, SEEDS = 32, 750_000, 1_000, 12
 
 

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/members.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/members.md"
 
 
 def rows():

@@ -22,12 +22,17 @@ PURE = (
     "woodpecker.kafka.ports", "woodpecker.streaming.codec.kafka_records", "woodpecker.kafka.wire",
     "woodpecker.kafka.group_ports", "woodpecker.kafka.transaction_ports",
     "woodpecker.tools.mirror.core", "woodpecker.tables.iceberg.core", "woodpecker.base.lazy_dataclasses",
+    "woodpecker.base.amounts", "woodpecker.base.invalid_option", "woodpecker.base.text",
+    "woodpecker.base.security.scram", "woodpecker.base.security.passes",
+    "woodpecker.tools.backup.catalog", "woodpecker.tools.backup.place_format",
+    "woodpecker.tools.backup.relinking",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
 THIRD_PARTY = {
     "woodpecker": set[str](),
-    "woodpecker.log.rules": {"msgspec"},
+    "woodpecker.base.security": {"msgspec"},
+    "woodpecker.tools.backup.place_format": {"msgspec"},
     "woodpecker.log": {"msgspec"},
     "woodpecker.tables.arrow": {"msgspec", "pyarrow"},
     "woodpecker.tables.iceberg": {"msgspec", "pyarrow", "pyiceberg"},
@@ -156,10 +161,9 @@ def test_adapters_do_not_import_each_other() -> None:
     assert not wrong
 
 
-def test_only_the_simulators_command_imports_the_test_kit() -> None:
+def test_only_benchmarks_and_the_test_broker_import_the_tools_for_tests() -> None:
     allowed = (
         "woodpecker.testing",
-        "tests.kit.sim.__main__",
         "woodpecker.cli.dev.kafka",
         "woodpecker.bench.servers",
         "woodpecker.bench.company",
@@ -178,6 +182,7 @@ def test_only_the_simulators_command_imports_the_test_kit() -> None:
     ]
 
 
+PARENTS = {f"woodpecker.{name}" for name in ("base", "base.security", "log", "streaming")}
 LOAD_CORE = """
 import importlib, pkgutil, sys, types
 for name in ("woodpecker", "woodpecker.streaming"):
@@ -208,7 +213,7 @@ def test_loading_a_core_loads_nothing_impure(package: str, some: str) -> None:
     )  # fmt: skip
     loaded, ours = (part.strip().split(",") for part in done.stdout.split("|"))
     assert f"{package}.{some}" in ours
-    assert all(name.startswith(PURE) for name in set(ours) - {"woodpecker.streaming"})
+    assert all(name.startswith(PURE) for name in set(ours) - PARENTS)
     impure = {"asyncio", "logging", "random", "secrets", "socket", "sqlite3", "ssl", "threading"}
     assert not impure & set(loaded)
     assert set(loaded) <= {*sys.stdlib_module_names, "woodpecker", "msgspec", "typing_extensions"}

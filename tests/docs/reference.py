@@ -46,8 +46,8 @@ The page assumes `import woodpecker as wp`. Classes whose heading does not start
 # Each name is given by the module that users import it from, or else by the one that defines it.
 CHAPTERS = {
     "Logs": (
-        "connect", "Client", "Log", "LogWriter", "Cursor", "Replica", "client.reader.BatchReader",
-        "client.reader.EntryReader", "Entry", "Batch", "client.objects.LogObjects",
+        "connect", "Client", "Log", "LogWriter", "Cursor", "Replica", "log.read.reader.BatchReader",
+        "log.read.reader.EntryReader", "Entry", "Batch", "log.objects.LogObjects",
     ),
     "Channels": (
         "streaming.connect", "streaming.Standalone", "streaming.StreamingClient",
@@ -62,16 +62,16 @@ CHAPTERS = {
         "streaming.SharedSubscription", "streaming.SharedMessage", "streaming.QueueState",
         "streaming.Redrive",
     ),
-    "Arrow tables": ("arrow.stream.ArrowStream", "SchemaRegistry"),
+    "Arrow tables": ("tables.arrow.stream.ArrowStream", "SchemaRegistry"),
     "Messages and values": (
         "Message", "Position", "Tick", "TickSignal", "Where", "streaming.Compaction",
         "streaming.BroadcastOrigin",
     ),
     "Results": (
-        "client.describe.Description", "client.describe.CursorLag", "client.retention.TrimReport",
-        "client.verify.VerifyReport", "client.salvage.RecoverReport", "client.export.ExportReport",
-        "client.background.WorkReport", "client.batch.CallerColumn", "client.objects.LogObject",
-        "client.snapshot_checks.SnapshotInfo", "client.snapshot_checks.SnapshotId",
+        "log.describe.Description", "log.describe.CursorLag", "log.upkeep.retention.TrimReport",
+        "log.integrity.verify.VerifyReport", "log.integrity.salvage.RecoverReport", "log.export.export.ExportReport",
+        "log.upkeep.background.WorkReport", "log.read.batch.CallerColumn", "log.objects.LogObject",
+        "log.replicas.snapshot_checks.SnapshotInfo", "log.replicas.snapshot_checks.SnapshotId",
         "streaming.SubscriptionState", "streaming.Lag", "streaming.ChannelTrim",
         "streaming.Appended",
     ),
@@ -85,8 +85,8 @@ BLOCKING = {
     "blocking.LogWriter": "LogWriter",
     "blocking.Cursor": "Cursor",
     "blocking.Replica": "Replica",
-    "blocking.LogObjects": "client.objects.LogObjects",
-    "blocking.ArrowStream": "arrow.stream.ArrowStream",
+    "blocking.LogObjects": "log.objects.LogObjects",
+    "blocking.ArrowStream": "tables.arrow.stream.ArrowStream",
 } | {
     f"blocking.streaming.{name}": f"streaming.{name}"
     for name in (

@@ -148,6 +148,6 @@ def test_the_page_has_the_json_of_every_command() -> None:
         name
         for path in paths
         if (name := path.removeprefix("woodpecker ")) not in {*have, *without, "woodpecker"}
-        and name.split()[0] not in ("bench", "sim")
+        and name.split()[0] != "bench"
         and f"woodpecker {name} " not in " ".join(paths)  # a group
     ] == []

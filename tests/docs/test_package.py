@@ -58,20 +58,3 @@ def test_programs_import_nothing_for_tests() -> None:
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert done.stdout == "[]\n"
-
-
-def test_documented_names_for_tests_go_on_working() -> None:
-    program = (
-        "from tests.kit.model import Broken, Model, Result, explore\n"
-        "import tests.kit.model.quorum, tests.kit.stream_sim.rules\n"
-        "import woodpecker.testing.history, woodpecker.testing.checkers, tests.kit.sim.run\n"
-        "import tests.kit.sim.mutants, tests.kit.conformance.metadata_store\n"
-        "import woodpecker.testing.pytest_plugin\n"
-    )
-    subprocess.run([sys.executable, "-c", program], check=True)
-    for command in ("model", "faults"):
-        done = subprocess.run(
-            [sys.executable, "-m", f"woodpecker.testing.{command}", "--help"],
-            capture_output=True, text=True, check=True,
-        )  # fmt: skip
-        assert f"woodpecker.testing.{command}" in done.stdout

@@ -24,9 +24,9 @@ from tests.unit.cli.kit import Cli
 from tests.unit.streaming.oauth_kit import forgeries
 
 import woodpecker as wp
-from woodpecker import blocking_streaming
 from woodpecker.app.streaming import connect
 from woodpecker.bench.peers.kafka_server import kafka_jars
+from woodpecker.blocking import streaming as blocking_streaming
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic

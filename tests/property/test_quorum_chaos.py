@@ -2,7 +2,7 @@
 
 As ``test_writer_chaos.py``, with its story and its checks, on small scriptable nodes (``quorum_kit.py``) that
 are killed, hang, fill up, are cut off, and once a run are emptied. The real node, its disk and journal are
-for ``woodpecker sim run --kind quorum``.
+for ``python -m tests.kit.sim run --kind quorum``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the seeds of CI in every kind of simulator, which is what ``make sim`` does.
 
 It runs about 400 seeds, and adds more until every kind of fault has occurred. Besides logs,
-``woodpecker sim run --kind KIND`` simulates:
+``python -m tests.kit.sim run --kind KIND`` simulates:
 
 - ``stream``: the streaming service
 - ``kafka``: transactions, compaction, retention and the archive, through Kafka's protocol
@@ -19,7 +19,7 @@ Another one breaks a link or the way to the store for a minute, and checks who s
 reasons in ``mutant_kit.py``. If a mutant is rarely caught, add a *theme* to the simulator's
 ``plan.py``, which gives some seeds the load and faults that it needs. A check in a ``witness.py``
 also helps, because it sees a broken rule before any data is lost.
-``woodpecker sim run --mutant NAME`` plants a single one.
+``python -m tests.kit.sim run --mutant NAME`` plants a single one.
 """
 
 # ruff: noqa: T201  it is a command
@@ -46,7 +46,10 @@ REQUIRED_SHARE = 0.9
 def simulate(first: int, jobs: int) -> bool:
     is_good = True
     for kind, count in SEEDS.items():
-        print(f"== woodpecker sim run --kind {kind} --first {first} --seeds {count}", flush=True)
+        print(
+            f"== python -m tests.kit.sim run --kind {kind} --first {first} --seeds {count}",
+            flush=True,
+        )
         done = campaign.run_many(first, MOST_SEEDS, kind=kind, jobs=jobs, say=print, enough=count)
         print(done.summary(), flush=True)
         is_good &= done.is_good

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 import woodpecker as wp
 from woodpecker import blocking
-from woodpecker.blocking.streaming import connect
 
 
 def test_only_names_for_users_are_offered() -> None:
     for module in (wp, blocking):
         assert dir(module) == sorted(module.__all__)
         assert all(getattr(module, name) is not None for name in module.__all__)
-
-
-def test_the_former_name_of_the_blocking_service_still_leads_there() -> None:
-    from woodpecker import blocking_streaming
-
-    assert blocking_streaming.connect is connect

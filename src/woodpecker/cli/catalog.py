@@ -81,12 +81,6 @@ def _bench(app: CommandGroup) -> None:
     app.add_typer(bench.app, name="bench")
 
 
-def _sim(app: CommandGroup) -> None:
-    from tests.kit.sim import __main__ as sim
-
-    app.add_typer(sim.app, name="sim")
-
-
 SECTIONS = {
     "Run the service": (
         Listed("up", "cluster.up", "Start the service, alone or as a member of a cluster."),
@@ -141,7 +135,6 @@ SECTIONS = {
         Listed("plan", "log.plan", "Estimate the latency and monthly cost of a workload."),
         Listed("bench", _bench, "Run benchmarks."),
         Listed("dev", "dev.cluster", "Run a trial cluster, or a Kafka broker for tests."),
-        Listed("sim", _sim, "Test Woodpecker in a deterministic simulator."),
     ),
 }
 

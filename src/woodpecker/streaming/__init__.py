@@ -59,7 +59,7 @@ __all__ = [
 ]
 
 _HOMES = {
-    "Appended": "woodpecker.iceberg",
+    "Appended": "woodpecker.tables.iceberg",
     "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
     "BroadcastOrigin": "woodpecker.streaming.core.broadcast_origin",
     "Channel": "woodpecker.streaming.client.channel",

@@ -37,7 +37,7 @@ def test_both_processes_of_a_run_use_a_scratch_place_below_the_metadata(tmp_path
 )
 def test_an_option_that_cannot_be_applied_is_refused(tmp_path, monkeypatch, flag, words):
     # Without the refusal a whole benchmark would run, for minutes.
-    for start in ("bench.target.make_target", "host.machine.load_average"):
+    for start in ("bench.target.make_target", "base.host.machine.load_average"):
         monkeypatch.setattr(f"woodpecker.{start}", lambda *_: pytest.fail("it was not refused"))
     done = Cli(str(tmp_path / "store"))(flag, tmp_path.as_uri(), "bench", *words)
     assert done.exit_code == 3

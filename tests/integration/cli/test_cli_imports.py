@@ -34,12 +34,12 @@ main()
 NOT_FOR_LISTING = (
     "rich", "pyarrow", "obstore", "crc32c",
     "woodpecker.bench", "woodpecker.testing", "woodpecker.server",
-    "woodpecker.kafka", "woodpecker.logstore", "woodpecker.streaming.node",
+    "woodpecker.kafka", "woodpecker.log.journal", "woodpecker.streaming.node",
     "woodpecker.streaming.coordinator", "woodpecker.streaming.client.write.producer",
     "woodpecker.streaming.client.read.consumer", "woodpecker.cli.cluster", "woodpecker.cli.dev",
 )  # fmt: skip
 NOT_FOR_SERVING = (
-    "rich", "pyarrow", "woodpecker.bench", "woodpecker.testing", "woodpecker.mirror",
+    "rich", "pyarrow", "woodpecker.bench", "woodpecker.testing", "woodpecker.tools.mirror",
     "pyiceberg", "woodpecker.blocking", "woodpecker.cli.channel", "woodpecker.cli.log",
 )  # fmt: skip
 
@@ -67,7 +67,7 @@ def test_help_imports_no_command():
     assert "woodpecker.cli.catalog" in modules
     assert not within(modules, "asyncio", "rich", "msgspec", "grpc", "obstore", "woodpecker.config")
     commands = (f"woodpecker.cli.{each}" for each in ("channel", "cluster", "dev", "log"))
-    assert not within(modules, *commands, "woodpecker.client", "woodpecker.streaming")
+    assert not within(modules, *commands, "woodpecker.log.client", "woodpecker.streaming")
 
 
 async def test_channel_list_imports_neither_servers_nor_other_commands(tmp_path):

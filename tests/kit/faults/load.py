@@ -82,7 +82,7 @@ class Load:
         name, first, began_s = self._phase
         took_s = time.monotonic() - began_s
         mine = self.appends[first:]
-        while any(append.took_s is None for append in mine):  # noqa: ASYNC110
+        while any(append.took_s is None for append in mine):
             await asyncio.sleep(0.01)
         found = Figures(
             phase=name,
@@ -101,7 +101,7 @@ class Load:
         """
         began_s, before = time.monotonic(), self.answered
         async with asyncio.timeout(timeout_s):
-            while self.answered == before:  # noqa: ASYNC110
+            while self.answered == before:
                 await asyncio.sleep(0.002)
         return time.monotonic() - began_s
 

@@ -20,7 +20,7 @@ from woodpecker.log.write.writer import LogWriter
 
 def forget_the_last_block() -> None:
     """Recovery of kind ``object`` fixes the end one block too early."""
-    walker = object_kind._Walker  # noqa: SLF001
+    walker = object_kind._Walker
     run = walker.run
 
     async def shorter(self: Any) -> int:

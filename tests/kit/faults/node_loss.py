@@ -84,7 +84,7 @@ async def _await_three(nodes: Nodes, facts: dict[str, Any], what: str) -> None:
     """Three members again, and no unsealed segment that lacks one. All nodes are there."""
     began_s = time.monotonic()
     async with asyncio.timeout(WHOLE_S):
-        while not await nodes.is_whole(members=3):  # noqa: ASYNC110
+        while not await nodes.is_whole(members=3):
             await asyncio.sleep(0.1)
     facts[f"{what}: three copies again after s"] = round(time.monotonic() - began_s, 3)
 

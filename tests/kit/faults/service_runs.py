@@ -260,7 +260,7 @@ async def _load_of_users(
     for worker in load.workers:
         worker.argv = load.argv(worker.data_dir.name, native={"key": key})
     if jars:
-        if not any(jars.glob("kafka-clients-*.jar")):  # noqa: ASYNC240  nothing else runs yet
+        if not any(jars.glob("kafka-clients-*.jar")):
             raise wp.InvalidRequest(f"--kafka-jars: there is no kafka-clients jar in {jars}")
         classes = ["-cp", f"{run.directory}:{Path.cwd() / jars}/*"]
         argv = ["javac", *(f"-J{word}" for word in JAVA[1:3]), "-proc:none", *classes]

@@ -93,7 +93,7 @@ class Workers:
     async def wait(self, worker: Worker, timeout_s: float = WAIT_S) -> int:
         """Wait for its end. Raises: TimeoutError."""
         async with asyncio.timeout(timeout_s):
-            while not await self._has_ended(worker):  # noqa: ASYNC110  another process sets it
+            while not await self._has_ended(worker):
                 await asyncio.sleep(POLL_S)
         assert worker.status is not None
         return worker.status

@@ -206,5 +206,5 @@ class WriterRole:
 
 def held(writer: LogWriter) -> int:
     """What the writer still counts as waiting or in flight; nothing, once it has ended."""
-    pump = writer._committer  # noqa: SLF001
-    return pump.queue.taken_bytes + len(pump.queue.drafts) + len(pump._in_flight)  # noqa: SLF001
+    pump = writer._committer
+    return pump.queue.taken_bytes + len(pump.queue.drafts) + len(pump._in_flight)

@@ -34,7 +34,7 @@ def killing_rewrites(town: Town, nemesis: Nemesis) -> Iterator[None]:
 
     def watched(kind: str, rewrite: Rewrite) -> Rewrite:
         async def run(worker: Any, *args: Any) -> Any:
-            leader: PchannelLeader = worker._leader  # noqa: SLF001  no public call tells whose it is
+            leader: PchannelLeader = worker._leader
             machine = next((at for at, one in town.leaders() if one is leader), None)
             town.coverage[f"{kind} begun"] += 1
             is_due = aimed[kind] <= min(aimed[one] for one in REWRITES)

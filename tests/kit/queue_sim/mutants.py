@@ -21,7 +21,7 @@ def queue_passes_open_transactions() -> Patches:
 
 @mutant("a rejected message is finished only after its dead letter", QUEUE)
 def queue_loses_dead_letters() -> Patches:
-    turn = dead_letters._turn  # noqa: SLF001  the function that is replaced
+    turn = dead_letters._turn
 
     async def drop(letters: Sequence[object]) -> list[None]:
         return [None] * len(letters)

@@ -167,7 +167,7 @@ class Witness:
 
 
 def _term(queue: Queue) -> int:
-    return queue._leader.term  # noqa: SLF001  its workers have no use for it
+    return queue._leader.term
 
 
 def _name(queue: Queue, offset: int) -> str:

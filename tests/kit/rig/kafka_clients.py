@@ -359,7 +359,7 @@ def read(plan: Plan, topics: Collection[str]) -> Partitions:
                 place = one.topic(), one.partition()
                 if one.error() is None:
                     found[place].append(_record_of(one))
-                elif one.error().code() == KafkaError._PARTITION_EOF:  # noqa: SLF001  it is public
+                elif one.error().code() == KafkaError._PARTITION_EOF:
                     unread.discard(place)
                 elif one.error().name() in ("_BAD_MSG", "_BAD_COMPRESSION"):
                     raise KafkaException(one.error())

@@ -1,4 +1,4 @@
-"""``woodpecker sim``, which runs this version's drivers under simulated faults, seed by seed."""
+"""Runs the real drivers under simulated faults, seed by seed."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import sys
 from typing import Annotated
 
 import typer
+from tests.kit.sim import campaign, plan
+from tests.kit.sim.mutants import all_mutants, planted
+from tests.kit.sim.run import run_seed
 
-from woodpecker.base.host.system import refuse_on_windows
-from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.errors import InvalidRequest
-
-app = CommandGroup(
+app = typer.Typer(
+    add_completion=False,
     help="Test Woodpecker in a deterministic simulator.\n\nThe simulator runs in one "
     "process on virtual time. Each seed injects different faults.",
 )
@@ -46,16 +46,11 @@ def run(
 
     The exit code is 1 if a guarantee was violated, or if some kind of fault never occurred.
     """
-    refuse_on_windows("the simulator")
-    from tests.kit.sim import campaign, plan
-    from tests.kit.sim.mutants import all_mutants, planted
-    from tests.kit.sim.run import run_seed
-
     kinds = ("any", *plan.KINDS, plan.STREAM, plan.KAFKA, plan.QUEUE)
     if kind not in kinds:
-        raise InvalidRequest(f"--kind {kind!r}: choose one of {', '.join(kinds)}")
+        raise typer.BadParameter(f"--kind {kind!r}: choose one of {', '.join(kinds)}")
     if mutant and mutant not in all_mutants():
-        raise InvalidRequest(f"--mutant {mutant!r}: see 'woodpecker sim mutants'")
+        raise typer.BadParameter(f"--mutant {mutant!r}: the command 'mutants' lists them")
     campaign.prepare_process()
     if trace:
         with planted(mutant):
@@ -76,7 +71,9 @@ def run(
 @app.command("mutants")
 def mutants() -> None:
     """List the bugs that --mutant can plant."""
-    from tests.kit.sim.mutants import all_mutants
-
     for mutant in all_mutants().values():
         typer.echo(f"{mutant.name:32} {mutant.kind:7} without: {mutant.rule}")
+
+
+if __name__ == "__main__":
+    app()

@@ -196,7 +196,7 @@ def command(seed: int, kind: str, mutant: str = "") -> str:
     """What replays a seed."""
     more = f" --kind {kind}" if kind != "any" else ""
     more += f" --mutant {mutant}" if mutant else ""
-    return f"woodpecker sim run --first {seed} --seeds 1{more} --trace"
+    return f"python -m tests.kit.sim run --first {seed} --seeds 1{more} --trace"
 
 
 def told(result: Result, kind: str, mutant: str = "") -> str:

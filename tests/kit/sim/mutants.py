@@ -29,16 +29,16 @@ MUTANTS: dict[str, Mutant] = {}
 HOMES = (
     "sim.object_mutants",
     "sim.quorum_mutants",
-    "internal.stream_sim.mutants",
-    "internal.kafka_sim.mutants",
-    "internal.queue_sim.mutants",
+    "stream_sim.mutants",
+    "kafka_sim.mutants",
+    "queue_sim.mutants",
 )
 
 
 def all_mutants() -> dict[str, Mutant]:
     """Every mutant there is, by name."""
     for home in HOMES:
-        importlib.import_module(f"woodpecker.testing.{home}")
+        importlib.import_module(f"tests.kit.{home}")
     return MUTANTS
 
 

@@ -80,7 +80,7 @@ class Nemesis:
         coverage = self._world.coverage
         while True:
             count = coverage[progress]
-            while progress and coverage[progress] == count:  # noqa: ASYNC110  virtual time is free
+            while progress and coverage[progress] == count:
                 await asyncio.sleep(0.02)
             await asyncio.sleep(self._rng.expovariate(1 / self._every_s))
             self._strike(self._rng.choice(self._strikes))

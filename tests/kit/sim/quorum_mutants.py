@@ -1,6 +1,6 @@
 """Mutants of kind ``quorum``: nodes, their disks, writers, recovery (see ``mutants.py``)."""
 
-# ruff: noqa: SLF001, ARG001, ARG005  it reaches into what it breaks
+# ruff: noqa: ARG005  it reaches into what it breaks
 
 from __future__ import annotations
 

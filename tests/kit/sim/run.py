@@ -230,7 +230,7 @@ class Show:
         strikes = self._plan.strikes or self._plan.node_strikes
         storm = asyncio.ensure_future(self._nemesis.run(self._plan.progress)) if strikes else None
         until_s = self._loop.time() + self._plan.active_s
-        while self._goes_on(until_s):  # noqa: ASYNC110  several things end it; virtual time is free
+        while self._goes_on(until_s):
             await asyncio.sleep(0.05)
         if storm is not None:
             storm.cancel()

@@ -84,7 +84,7 @@ class Shared(NamedTuple):
 
 
 @cache
-def _fold_of(row: Group | None, is_copy: bool) -> Fold:  # noqa: FBT001  a key of the cache
+def _fold_of(row: Group | None, is_copy: bool) -> Fold:
     fold, term = Fold(), kinds.Term(incarnation="i", features=COPIES_BY_PARTITION)
     fold.apply(meta_of(fold, term, tick=0, limit=NOW, vcid=0))
     if row is not None:

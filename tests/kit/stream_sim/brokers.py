@@ -67,7 +67,7 @@ async def broker(
         except (Unavailable, OutcomeUnknown):
             await runtime.sleep_ms(AGAIN_MS)
     async with client, AsyncExitStack() as parts:
-        env = client._env  # noqa: SLF001  as the broker has it
+        env = client._env
         context: RequestContext = start_backend(
             parts, member, env, records, SlotBrokers(brokers), BrokerSettings(auto_create=False)
         )

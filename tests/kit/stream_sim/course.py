@@ -278,7 +278,7 @@ class Course(ABC):
         """Those users come to their end by themselves."""
         town = self.town
         # A life that began later would not be told to end, and would write while the judge reads.
-        while any(m.name[0] in letters for m in self._to_replace):  # noqa: ASYNC110  virtual time is free
+        while any(m.name[0] in letters for m in self._to_replace):
             await asyncio.sleep(0.1)
         machines = [m for m in town.machines.values() if m.name[0] in letters]
         for machine in machines:

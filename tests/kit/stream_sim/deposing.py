@@ -29,7 +29,7 @@ async def depose(town: Town, nemesis: Nemesis) -> None:
     while True:
         # Wait for progress, so that the last leader to be stopped has fallen behind.
         acknowledged = town.coverage["message acknowledged"]
-        while town.coverage["message acknowledged"] == acknowledged:  # noqa: ASYNC110  virtual time is free
+        while town.coverage["message acknowledged"] == acknowledged:
             await asyncio.sleep(rng.uniform(0.5, 1.5))
         awake = [(at, one) for at, one in town.leaders() if not at.process.is_stopped]
         if not awake:

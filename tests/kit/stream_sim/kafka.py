@@ -38,7 +38,7 @@ class Line:
     def __init__(self, town: Town, machine: Machine, client: StreamingClient) -> None:
         self._town = town
         self._machine = machine
-        self._topics = ChannelTopics(client._env)  # noqa: SLF001  as the broker has it
+        self._topics = ChannelTopics(client._env)
 
     async def leader(self, topic: str) -> tuple[str, int]:
         """Node and vcid of partition 0. Raises: KafkaRefusal."""

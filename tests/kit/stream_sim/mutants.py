@@ -1,7 +1,5 @@
 """Bugs planted in the drivers and rules of streaming (see ``tests.kit.sim.mutants``)."""
 
-# ruff: noqa: SLF001  it reaches into what it breaks
-
 from __future__ import annotations
 
 import asyncio

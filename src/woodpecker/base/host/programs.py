@@ -17,7 +17,7 @@ from pathlib import Path
 
 from woodpecker.errors import NotFound
 
-MADE = Path(__file__).resolve().parents[3] / ".cache" / "servers" / "bin"  # Only in a clone.
+MADE = Path(__file__).resolve().parents[4] / ".cache" / "servers" / "bin"  # Only in a clone.
 _SOURCES = {
     "etcd": "apt install etcd-server",
     "etcdctl": "apt install etcd-client",

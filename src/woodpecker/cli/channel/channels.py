@@ -98,6 +98,13 @@ Mode = Annotated[
         "changed later.",
     ),
 ]
+ForcedGrowth = Annotated[
+    bool, typer.Option("--force", help="Add the partitions even if a queue is ordered by key.")
+]
+Attributes = Annotated[
+    list[str] | None,
+    typer.Option(metavar="KEY=TEXT", help="Set an attribute and keep the others. Can be repeated."),
+]
 Protected = Annotated[
     bool | None,
     typer.Option(
@@ -368,12 +375,7 @@ def alter(
             help="Remove messages that are older than this. 0 means no limit.",
         ),
     ] = None,
-    attribute: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="KEY=TEXT", help="Set an attribute and keep the others. Can be repeated."
-        ),
-    ] = None,
+    attribute: Attributes = None,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
     min_compaction_lag_ms: policy.MinLag = None,
@@ -381,10 +383,7 @@ def alter(
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
     protected: Protected = None,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Add the partitions even if a queue is ordered by key."),
-    ] = False,
+    force: ForcedGrowth = False,
 ) -> None:
     """Change the settings of a channel.
 

@@ -64,7 +64,7 @@ _SERVERS = ("up", "node serve", "coordinator serve")
 
 RULES = (
     Rule(
-        ("plan", "docs", "sim", "backups list", "dev kafka"), _STORE,
+        ("plan", "docs", "backups list", "dev kafka"), _STORE,
         "this command uses no store",
     ),
     Rule(("dev cluster",), _STORE, "this cluster keeps its store under --dir"),
@@ -114,14 +114,10 @@ RULES = (
         ("dev kafka",), ("--output",), "only the command that it runs prints anything",
         lambda line: line.asks_for_json and line["command"],
     ),
-    Rule(("sim", "bench guard"), ("--output",), "this command prints only text", lambda line: line.asks_for_json),
+    Rule(("bench guard",), ("--output",), "this command prints only text", lambda line: line.asks_for_json),
     Rule(
         ("docs",), ("--output",), "a page is printed as Markdown",
         lambda line: line.asks_for_json and line["page"],
-    ),
-    Rule(
-        ("sim run",), ("--jobs", "--seconds"), "--trace runs every seed in this process",
-        lambda line: "--trace" in line,
     ),
     Rule(
         ("bench",), ("--output",), "for JSON, use --json -",

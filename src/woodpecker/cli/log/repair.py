@@ -22,6 +22,15 @@ def add_to(app: typer.Typer) -> None:
     app.command("repair")(repair)
 
 
+ConfirmUsers = Annotated[
+    bool,
+    typer.Option(
+        "--confirm-users",
+        help="Keep the listed users and ACLs, if an older version did not note the valid ones.",
+    ),
+]
+
+
 def repair(
     ctx: typer.Context,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Repair without asking.")] = False,
@@ -49,13 +58,7 @@ def repair(
             help="How many journals the store had, if an older version did not note them.",
         ),
     ] = None,
-    confirm_users: Annotated[
-        bool,
-        typer.Option(
-            "--confirm-users",
-            help="Keep the listed users and ACLs, if an older version did not note the valid ones.",
-        ),
-    ] = False,
+    confirm_users: ConfirmUsers = False,
     resume_retention: Annotated[
         list[str] | None,
         typer.Option(

@@ -169,10 +169,13 @@ class StreamingRole:
         self._follow_troubles(member, settings.roles.node or address, process)
         self.member = member
         process.shows_names, process.shared_secrets = self._shows_names, lambda: keyring.stored
-        url = store.environment.url
-        _log.info("%s serves %s at %s", process.base.title, url, address)
         if member.authorizer.is_only_guarded and settings.worker == 1:
             _log.warning("%s", GUARDED)
+        self._announce(process, store.environment.url, address)
+
+    def _announce(self, process: process.Process[Any], url: str, address: str) -> None:
+        settings = self._settings
+        _log.info("%s serves %s at %s", process.base.title, url, address)
         self._ready = Ready(
             role=_role(settings.roles),
             node=settings.roles.node,

@@ -53,6 +53,11 @@ TURN_WAIT_S = 1.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
+_ONLY_COMPACTED = (
+    "topic %r has cleanup.policy=compact, so its retention.ms no longer deletes anything; "
+    "set cleanup.policy=compact,delete if its messages should expire"
+)
+
 
 class Changes:
     """Carries out the changes of each channel one after the other.
@@ -267,11 +272,7 @@ class Changes:
 
         after = (await self._catalog.change(request.name, decide)).record
         if topic_attributes.needs_repair(record.attributes, record.retention_age_s) and not age_s:
-            _log.warning(
-                "topic %r has cleanup.policy=compact, so its retention.ms no longer deletes "
-                "anything; set cleanup.policy=compact,delete if its messages should expire",
-                record.name,
-            )
+            _log.warning(_ONLY_COMPACTED, record.name)
         if any(name.startswith(topic_attributes.PREFIX) for name in names):
             # Leaders cache the settings of a topic, and read them again when they are told an age.
             told = [after, *await self._partitions.of(after)]

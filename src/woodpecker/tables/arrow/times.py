@@ -11,14 +11,13 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 
-from woodpecker.log.rules.reading import EPOCH
-
 # The days of the years 1 to 9999, counted from 1970. A date such as 20260131 is far beyond them.
 DAYS = range(-719_162, 2_932_897)
 MICROSECONDS = range(DAYS.start * 86_400 * 10**6, DAYS.stop * 86_400 * 10**6)
 
 _UNIT_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _DAY_NS = 86_400 * 10**9
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _NANOSECONDS = re.compile(r"[.,]\d{6}(\d{1,3})")
 _UNIX_TIME = re.compile(r"\d{9,19}(\.\d+)?")

@@ -27,8 +27,8 @@ class MskSigner:
     def issue(self, host: str, now_s: float) -> Token:
         """Sign a token for the broker's region."""
         try:
-            from aws_msk_iam_sasl_signer import MSKAuthTokenProvider  # noqa: PLC0415  an extra
-            from botocore import exceptions  # noqa: PLC0415  an extra
+            from aws_msk_iam_sasl_signer import MSKAuthTokenProvider
+            from botocore import exceptions
         except ImportError as error:
             raise InvalidRequest(
                 f"a login with IAM needs an extra: pip install 'woodpecker-wal[msk]' ({error})"

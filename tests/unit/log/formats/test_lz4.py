@@ -12,7 +12,7 @@ from woodpecker.log.formats import lz4
 from woodpecker.log.formats.block import Block
 from woodpecker.streaming.codec import kafka_compression
 
-GOLDEN = Path(__file__).resolve().parents[2] / "compatibility/golden"
+GOLDEN = Path(__file__).resolve().parents[3] / "compatibility/golden"
 LIBRARIES = [lz4.WithCramjam(), *([lz4.WithLz4()] if find_spec("lz4") else [])]
 CONTENTS = [b"", b"x", bytes(200_000), random.Random(1).randbytes(100_000), b"order 17;" * 30_000]
 LZ4 = 3  # in the attributes of a Kafka batch

@@ -132,7 +132,7 @@ async def test_a_group_that_is_ahead_in_the_source_can_keep_its_offsets_there():
 
 @on_virtual_time
 async def test_the_advice_after_a_trial_run_spares_the_topics_of_an_earlier_wave():
-    page = (Path(__file__).parents[3] / "docs/reference/mirror-running.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/mirror-running.md").read_text()
     assert "`woodpecker mirror revert TOPIC --keep-offsets GROUP`" in page
     async with with_group("u") as pair:
         await pair.copy()

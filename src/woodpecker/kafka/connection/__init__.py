@@ -1,0 +1,1 @@
+"""One client's connection: accepting it, framing, turns, and its share of memory."""

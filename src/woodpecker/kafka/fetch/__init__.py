@@ -1,0 +1,1 @@
+"""What a connection remembers between its Fetch requests, and how it paces them."""

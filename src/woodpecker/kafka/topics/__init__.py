@@ -1,0 +1,1 @@
+"""What Kafka's clients see of a topic: its name, id, settings and replicas."""

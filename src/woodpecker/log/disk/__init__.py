@@ -1,0 +1,1 @@
+"""Direct writes and reserved space, for file segments and the journal."""

@@ -1,0 +1,1 @@
+"""Copies one log to a portable file, and back."""

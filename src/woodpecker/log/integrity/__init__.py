@@ -1,0 +1,1 @@
+"""Verifies and repairs a log's data, and notices metadata that is older than the data."""

@@ -1,0 +1,1 @@
+"""A log's background work: sealing, trimming, paging and deleting."""

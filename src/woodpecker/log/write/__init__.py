@@ -1,0 +1,1 @@
+"""Makes an append durable: the writer, its queue, group commit, and the takeover of a log."""

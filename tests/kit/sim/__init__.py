@@ -1,0 +1,1 @@
+"""Runs the simulator of ``woodpecker.testing.sim`` with seeded faults, and judges each run."""
