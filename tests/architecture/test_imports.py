@@ -24,15 +24,14 @@ PURE = (
     "woodpecker.tools.mirror.core", "woodpecker.tables.iceberg.core", "woodpecker.base.lazy_dataclasses",
     "woodpecker.base.amounts", "woodpecker.base.invalid_option", "woodpecker.base.text",
     "woodpecker.base.security.scram", "woodpecker.base.security.passes",
-    "woodpecker.tools.backup.catalog", "woodpecker.tools.backup.place_format",
-    "woodpecker.tools.backup.relinking",
+    "woodpecker.tools.backup.core",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
 THIRD_PARTY = {
     "woodpecker": set[str](),
     "woodpecker.base.security": {"msgspec"},
-    "woodpecker.tools.backup.place_format": {"msgspec"},
+    "woodpecker.tools.backup.core.place_format": {"msgspec"},
     "woodpecker.log": {"msgspec"},
     "woodpecker.tables.arrow": {"msgspec", "pyarrow"},
     "woodpecker.tables.iceberg": {"msgspec", "pyarrow", "pyiceberg"},

@@ -27,7 +27,7 @@ def matching(root, folder, patterns):
 
 AREAS = {
     "backups": Area(
-        """app/backup/*.py tools/backup/catalog.py streaming/core/backup/cut.py
+        """app/backup/*.py tools/backup/core/catalog.py streaming/core/backup/cut.py
         streaming/core/backup/e*.py streaming/core/backup/restoring.py
         streaming/node/upkeep/restore.py streaming/node/restored_groups.py""",
         """unit/backup/test_*.py unit/cli/test_backups.py unit/streaming/core/test_restoring.py

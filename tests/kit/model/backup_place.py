@@ -1,6 +1,6 @@
 """Backups and prunings of one place, each of which may stop or pause at any step: "place".
 
-All follow ``tools/backup/catalog.py`` [C241, C242]. The catalog is one register with atomic changes
+All follow ``tools/backup/core/catalog.py`` [C241, C242]. The catalog is one register with atomic changes
 [C240]. A backup writes one object, and needs that and all objects of its base. Any running backup
 may be given up, as with a wrong clock. The first backup is finished at the start.
 """
@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup.catalog import Catalog, Chunk, Finished, Running
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core.catalog import Catalog, Chunk, Finished, Running
 
 BEGIN, WRITE, FINISH = "begins", "writes its object", "finishes"
 FIRST = "b-1"

@@ -1,6 +1,6 @@
 """Backups that may be incomplete, damage that may go unnoticed, and prunings by age: "verdicts".
 
-All follow ``tools/backup/catalog.py`` [C243]. A backup has one object of its own, and may share
+All follow ``tools/backup/core/catalog.py`` [C243]. A backup has one object of its own, and may share
 those of the one before it. Backups come from the store or from a copy of it.
 """
 
@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup.catalog import Catalog, Chunk, Finished
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core.catalog import Catalog, Chunk, Finished
 
 Beyond = Callable[[Catalog, int, Container[str]], dict[Finished, Finished]]
 

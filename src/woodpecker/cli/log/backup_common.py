@@ -14,7 +14,7 @@ from woodpecker.cli.common.output import bytes_text, counted
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.session import Session, run
 from woodpecker.errors import InvalidRequest
-from woodpecker.tools.backup.catalog import Finished, verdict_of
+from woodpecker.tools.backup.core.catalog import Finished, verdict_of
 
 if TYPE_CHECKING:
     from woodpecker.log.export.export import ExportReport

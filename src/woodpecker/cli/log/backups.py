@@ -31,11 +31,11 @@ from woodpecker.cli.log.backup_common import (
 from woodpecker.cli.log.portable import copying
 from woodpecker.cli.log.restore import restore
 from woodpecker.errors import Corrupt, WoodpeckerError
-from woodpecker.tools.backup.catalog import verdict_of
+from woodpecker.tools.backup.core.catalog import verdict_of
 
 if TYPE_CHECKING:
     from woodpecker.log.client import Client
-    from woodpecker.tools.backup.catalog import Catalog, Finished
+    from woodpecker.tools.backup.core.catalog import Catalog, Finished
     from woodpecker.tools.backup.place import BackupRepository
     from woodpecker.tools.backup.upkeep import Damage, Pruned, Verified
 

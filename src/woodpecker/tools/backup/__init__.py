@@ -17,7 +17,7 @@ A backup:
 A backup to a place:
 
 1. ``incremental.py`` enters the backup into the place's catalog (``place.py``), by the rules of
-   ``tools/backup/catalog.py``. The store's newest finished backup becomes its base.
+   ``tools/backup/core/catalog.py``. The store's newest finished backup becomes its base.
 2. ``copying.py`` exports and checks each log, as it does for a directory. If the log still has the
    base's last block, ``log/export/export.py`` continues from there.
 3. ``chunks.py`` uploads what is new, and refers to the base's chunks for the rest. When all are

@@ -8,7 +8,7 @@ from contextlib import suppress
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.client import Client
-from woodpecker.tools.backup.catalog import Finished, number_of
+from woodpecker.tools.backup.core.catalog import Finished, number_of
 from woodpecker.tools.backup.extracting import active_channels
 from woodpecker.tools.backup.parts import Parts, check_parts
 from woodpecker.tools.backup.place import BackupRepository

@@ -20,10 +20,10 @@ from woodpecker.log.formats.header import parse_header
 from woodpecker.log.integrity import large_objects
 from woodpecker.log.rules.manifest import Segment
 from woodpecker.log.storage.base import Buffer, ObjectInfo
-from woodpecker.tools.backup import place_format as backup_place
-from woodpecker.tools.backup.catalog import Chunk
+from woodpecker.tools.backup.core import place_format as backup_place
+from woodpecker.tools.backup.core.catalog import Chunk
+from woodpecker.tools.backup.core.place_format import Frame
 from woodpecker.tools.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, BackupRepository
-from woodpecker.tools.backup.place_format import Frame
 
 UPLOAD_TRIES = 4
 

@@ -19,11 +19,11 @@ from woodpecker.log.export.export import ExportReport
 from woodpecker.log.formats import keys
 from woodpecker.log.upkeep.deletion import GRAVE_MS
 from woodpecker.streaming.codec.records import BROADCAST_PREFIXES, is_content
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup import place_format as form
-from woodpecker.tools.backup.catalog import Chunk, Finished, Running
 from woodpecker.tools.backup.chunks import ChunkOutput, UploadFailed, Uploads
 from woodpecker.tools.backup.copying import Target, copy_store, note_success
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core import place_format as form
+from woodpecker.tools.backup.core.catalog import Chunk, Finished, Running
 from woodpecker.tools.backup.index import Backup, Index, Meter, Origin, Told, encode_index
 from woodpecker.tools.backup.place import CHUNKS_AT_ONCE, UNREADABLE, BackupRepository
 from woodpecker.tools.backup.problems import advice_for, as_one, texts_of

@@ -29,8 +29,8 @@ from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
 )
-from woodpecker.tools.backup.catalog import Chunk
-from woodpecker.tools.backup.place_format import MARKER
+from woodpecker.tools.backup.core.catalog import Chunk
+from woodpecker.tools.backup.core.place_format import MARKER
 from woodpecker.tools.backup.records import (
     Values,
     encoded,

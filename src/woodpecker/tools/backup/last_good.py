@@ -9,7 +9,7 @@ from woodpecker.app.store.marker import store_id_in
 from woodpecker.log.client import Client
 from woodpecker.log.formats.records import LastBackup
 from woodpecker.log.metadata.last_backup import withdraw_backup
-from woodpecker.tools.backup.catalog import Finished, newest_usable
+from woodpecker.tools.backup.core.catalog import Finished, newest_usable
 from woodpecker.tools.backup.place import BackupRepository
 
 

@@ -36,9 +36,9 @@ from woodpecker.log.integrity.large_objects import in_parts, is_large
 from woodpecker.log.rules.store_errors import is_disk_full
 from woodpecker.log.storage.base import Buffer, ObjectStore
 from woodpecker.log.storage.creating import ensure_object
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup import place_format as form
-from woodpecker.tools.backup.catalog import Catalog, Chunk, Finished
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core import place_format as form
+from woodpecker.tools.backup.core.catalog import Catalog, Chunk, Finished
 from woodpecker.tools.backup.index import Index, is_index, parse_index
 from woodpecker.tools.backup.succession import continues_all
 

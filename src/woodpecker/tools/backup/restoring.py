@@ -20,7 +20,7 @@ from woodpecker.log.rules.manifest import Options, Segment
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.tools.backup.catalog import Finished
+from woodpecker.tools.backup.core.catalog import Finished
 from woodpecker.tools.backup.index import Backup, Meter, Told
 from woodpecker.tools.backup.place import BackupRepository
 from woodpecker.tools.backup.problems import as_one, texts_of

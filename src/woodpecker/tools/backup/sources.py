@@ -20,11 +20,11 @@ from woodpecker.log.export.import_file import Frames, file_frames
 from woodpecker.log.formats import export_file as form
 from woodpecker.log.formats.block import Buffer
 from woodpecker.log.formats.header import HEADER_BYTES, parse_header
-from woodpecker.tools.backup.catalog import Chunk, Finished
 from woodpecker.tools.backup.chunks import ChunkFrames
+from woodpecker.tools.backup.core.catalog import Chunk, Finished
+from woodpecker.tools.backup.core.place_format import MARK_BYTES
 from woodpecker.tools.backup.index import INDEX, LOGS, Index, read_index
 from woodpecker.tools.backup.place import BackupRepository
-from woodpecker.tools.backup.place_format import MARK_BYTES
 from woodpecker.tools.backup.stored_logs import Extent, StoredLog
 
 T = TypeVar("T")

@@ -18,9 +18,9 @@ from woodpecker.log.formats import records
 from woodpecker.log.rules.manifest import Manifest, Segment
 from woodpecker.streaming.codec.records import RESTORE
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.tools.backup.catalog import Chunk, Finished, last_of_other_stores, number_of
+from woodpecker.tools.backup.core.catalog import Chunk, Finished, last_of_other_stores, number_of
+from woodpecker.tools.backup.core.place_format import Frame
 from woodpecker.tools.backup.index import Index
-from woodpecker.tools.backup.place_format import Frame
 
 
 class Reader(Protocol):

@@ -10,9 +10,9 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.log.storage.creating import ensure_object
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup import place_format as form
-from woodpecker.tools.backup.catalog import Catalog, Chunk, Finished
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core import place_format as form
+from woodpecker.tools.backup.core.catalog import Catalog, Chunk, Finished
 from woodpecker.tools.backup.index import Meter
 from woodpecker.tools.backup.place import (
     CHUNKS_AHEAD_BYTES,

@@ -16,8 +16,8 @@ from woodpecker.log.integrity.sealed_objects import read_register
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Anchor, Manifest, Segment
 from woodpecker.log.rules.staleness import Stage
-from woodpecker.tools.backup import relinking
-from woodpecker.tools.backup.relinking import Link
+from woodpecker.tools.backup.core import relinking
+from woodpecker.tools.backup.core.relinking import Link
 from woodpecker.tools.repair.adopting import (
     is_current,
 )

@@ -23,7 +23,7 @@ from woodpecker.log.segments.base import SegmentRef
 from woodpecker.log.segments.read_ahead import ReadAhead
 from woodpecker.log.upkeep.indexing import describe_index
 from woodpecker.log.upkeep.paging import write_due_page
-from woodpecker.tools.backup import relinking
+from woodpecker.tools.backup.core import relinking
 from woodpecker.tools.repair.log_plan import LogPlan
 
 

@@ -19,7 +19,7 @@ from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.sealing import seal_log
-from woodpecker.tools.backup import relinking
+from woodpecker.tools.backup.core import relinking
 from woodpecker.tools.repair.adopting import (
     adopt,
     check_endpoints,

@@ -37,7 +37,7 @@ from woodpecker.streaming.node.read import indexes, slices
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup import channels, extracting
-from woodpecker.tools.backup import place_format as backup_place
+from woodpecker.tools.backup.core import place_format as backup_place
 from woodpecker.tools.backup.sources import DirectorySource
 
 pytestmark = pytest.mark.usefixtures("no_threads")

@@ -15,7 +15,7 @@ import woodpecker as wp
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup import upkeep
-from woodpecker.tools.backup.catalog import LASTS_MS
+from woodpecker.tools.backup.core.catalog import LASTS_MS
 
 
 async def a_backup(here, place):

@@ -19,7 +19,7 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.standalone import Standalone
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
-from woodpecker.tools.backup import place_format as backup_place
+from woodpecker.tools.backup.core import place_format as backup_place
 from woodpecker.tools.backup.index import Backup, encode_index
 from woodpecker.tools.backup.records import encoded
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from woodpecker.tools.backup import catalog as rules
-from woodpecker.tools.backup.catalog import LASTS_MS, Catalog, Chunk, Finished, Running
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core.catalog import LASTS_MS, Catalog, Chunk, Finished, Running
 
 NOW_MS = 10 * LASTS_MS
 

@@ -19,9 +19,9 @@ from woodpecker.log.storage.base import ObjectInfo
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup import chunks, sources
-from woodpecker.tools.backup import place_format as backup_place
-from woodpecker.tools.backup.catalog import Chunk
 from woodpecker.tools.backup.chunks import ChunkFrames, ChunkOutput, UploadFailed, Uploads
+from woodpecker.tools.backup.core import place_format as backup_place
+from woodpecker.tools.backup.core.catalog import Chunk
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 

@@ -37,7 +37,7 @@ from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup import copying, ends, planning
-from woodpecker.tools.backup.catalog import LASTS_MS, RENEW_MS, Catalog
+from woodpecker.tools.backup.core.catalog import LASTS_MS, RENEW_MS, Catalog
 from woodpecker.tools.backup.cutting import Cut, NoCut
 from woodpecker.tools.backup.incremental import DAY_MS
 from woodpecker.tools.backup.index import read_index

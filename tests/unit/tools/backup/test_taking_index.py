@@ -9,7 +9,7 @@ import woodpecker as wp
 from woodpecker.log.rules.staleness import stale_error
 from woodpecker.streaming.core.records import CheckpointRef
 from woodpecker.tools.backup import index as indexes
-from woodpecker.tools.backup.catalog import Chunk
+from woodpecker.tools.backup.core.catalog import Chunk
 from woodpecker.tools.backup.index import FORMAT, Backup, Origin, encode_index, parse_index
 from woodpecker.tools.backup.problems import MOST_NAMED, Losses, advice_for, as_one, texts_of
 

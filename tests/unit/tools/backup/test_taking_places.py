@@ -16,9 +16,9 @@ from woodpecker.log.formats.keys import STORE_MARKER
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 from woodpecker.tools import backup
-from woodpecker.tools.backup import catalog as rules
 from woodpecker.tools.backup import locating
-from woodpecker.tools.backup import place_format as form
+from woodpecker.tools.backup.core import catalog as rules
+from woodpecker.tools.backup.core import place_format as form
 from woodpecker.tools.backup.place import Newest
 from woodpecker.tools.backup.upkeep import mark_damage
 

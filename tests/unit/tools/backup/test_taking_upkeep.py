@@ -12,9 +12,9 @@ from tests.unit.tools.backup.test_verdicts import last_backup_ms, verdicts
 import woodpecker as wp
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
-from woodpecker.tools.backup import place_format as form
 from woodpecker.tools.backup import upkeep
-from woodpecker.tools.backup.catalog import LASTS_MS, Chunk
+from woodpecker.tools.backup.core import place_format as form
+from woodpecker.tools.backup.core.catalog import LASTS_MS, Chunk
 from woodpecker.tools.backup.last_good import withdraw_unusable
 from woodpecker.tools.backup.upkeep import Pruned, Verified, mark_damage
 

@@ -16,7 +16,7 @@ from woodpecker.log.formats import keys, notes
 from woodpecker.log.metadata.last_backup import load_last_backup
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
-from woodpecker.tools.backup import catalog as rules
+from woodpecker.tools.backup.core import catalog as rules
 from woodpecker.tools.backup.last_good import withdraw_unusable
 from woodpecker.tools.backup.restoring import Choices, restore_all
 from woodpecker.tools.backup.sources import open_backup

@@ -11,7 +11,7 @@ from woodpecker.log.formats import keys
 from woodpecker.log.rules.manifest import Claim
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.testing.virtual import on_virtual_time
-from woodpecker.tools.backup.relinking import EPOCH_GAP
+from woodpecker.tools.backup.core.relinking import EPOCH_GAP
 from woodpecker.tools.repair.finding import OldLog
 from woodpecker.tools.repair.log_plan import plan_log
 from woodpecker.tools.repair.store import _repair_log

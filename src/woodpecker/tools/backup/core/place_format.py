@@ -29,7 +29,7 @@ from msgspec.json import Decoder
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.formats import envelope
 from woodpecker.log.formats.compression import Buffer
-from woodpecker.tools.backup.catalog import Catalog, Chunk
+from woodpecker.tools.backup.core.catalog import Catalog, Chunk
 
 MARKER, CATALOG, DATA = "woodpecker-backups.json", "catalog/", "data/"
 # An empty object here marks a damaged chunk, and with it the backups that need the chunk.
