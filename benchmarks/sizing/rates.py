@@ -3,12 +3,12 @@
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/reference/members.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/sizing.md"
 
 
 def rows():
     """Returns the numbers in each row of the table, of which the first is the rate to plan with."""
-    table = PAGE.read_text(encoding="utf-8").split("\n## Sizing\n")[1].split("\n\n")[1]
+    table = PAGE.read_text(encoding="utf-8").split("\n\n")[2]
     cells = (line.strip("| ").split(" | ", 1) for line in table.splitlines()[2:])
     return {
         name: [int(number.replace(",", "")) for number in re.findall(r"\d[\d,]*", rest)]

@@ -26,7 +26,7 @@ RELEASED_NAMES = {
 # subject has moved, the page must link to it.
 RELEASED_POINTERS = {
     "cli": ["$WOODPECKER_CONFIG", "## Errors and exit codes"],
-    "cluster": ["## Add capacity", "members.md#rebalancing", "members.md#cost"],
+    "cluster": ["## Add capacity", "balance.md#rebalancing", "cost.md"],
     "from-kafka": ["### Producer settings"],
     "iceberg": ["## Start a sink", ".pyiceberg.yaml"],
     "logs": ["log-details.md"],

@@ -11,7 +11,7 @@ from woodpecker.streaming.requests import ClusterState
 
 # The cost is measured over a few seconds, so it varies around a limit that is kept.
 CLEARLY_ABOVE = 1.25
-MANUAL = "woodpecker docs members"
+MANUAL = "woodpecker docs cost"
 
 
 def cost_notices(state: ClusterState, level: str) -> Iterator[Need]:

@@ -18,7 +18,7 @@ UNKNOWN = -1
 # Stands for those of the log's groups and transactional ids, which no split can take away.
 COORDINATION = -2
 
-# These follow the rates that fill a process, from "Sizing" in docs/reference/members.md.
+# These follow the rates that fill a process, from docs/reference/sizing.md.
 BYTES_PER_US = 100
 BATCH_US = 50  # to write a batch, or to serve one read of a partition
 LOOKUP_US = 200  # to find a group or a transactional id for a request, and to answer that
