@@ -1,4 +1,4 @@
-"""Deleted records leave a real server's log with one partition, and all others stay [C565]."""
+"""Deleted records leave a real server's log with one partition, and all others stay."""
 
 from __future__ import annotations
 

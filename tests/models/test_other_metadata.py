@@ -1,4 +1,4 @@
-"""Clients and nodes choose the right metadata in every order of events [C583] [C584] [C585]."""
+"""Clients and nodes choose the right metadata in every order of events [C583] [C584]."""
 
 import pytest
 from tests.kit.model.other_metadata import OTHER_METADATA

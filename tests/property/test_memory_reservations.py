@@ -1,4 +1,4 @@
-"""Whatever clients do with their reservations, memory is bounded and everybody is served [C541]."""
+"""Whatever clients do with their reservations, memory is bounded and everybody is served."""
 
 from __future__ import annotations
 

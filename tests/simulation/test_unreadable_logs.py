@@ -1,4 +1,4 @@
-"""Commands outwait an outage while they fold a log, and a member lets another one try [C786]."""
+"""Commands outwait an outage while they fold a log, and a member lets another one try."""
 
 from __future__ import annotations
 

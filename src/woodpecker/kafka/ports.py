@@ -161,7 +161,7 @@ class Topics(Protocol):
         """
 
     async def find(self, names: Sequence[str], *, for_offsets: bool = False) -> Sequence[Topic]:
-        """Return the named topics that exist now. ``for_offsets`` allows outdated leaders [C642]."""
+        """Return the named topics that exist now. ``for_offsets`` allows outdated leaders."""
 
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
         """Return the partitions of every channel under a prefix, even if Kafka cannot name it."""
@@ -285,7 +285,7 @@ class Fetched(Struct, frozen=True, kw_only=True):
 
     Attributes:
         batches: Whole batches in order. The first one, if any, holds the requested offset or follows
-            the gap in which it lies. The last one may be a marker that ends a gap [C55].
+            the gap in which it lies. The last one may be a marker that ends a gap.
         start: The log start offset.
         end: The high watermark, which is the offset after the last acknowledged record.
         first_open: The first retained offset of the oldest open transaction, if there is one.

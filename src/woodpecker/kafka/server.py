@@ -237,7 +237,7 @@ class KafkaServer:
         return [one for one in suspects if one in self._connections]
 
     async def _turn_away(self) -> None:
-        """Disconnect all clients while this member has stepped aside [C355].
+        """Disconnect all clients while this member has stepped aside.
 
         They would keep asking it for leaders and coordinators, which it may not know or reach. All
         clients try again if a connection is refused, but franz-go fails its messages if one is

@@ -260,7 +260,7 @@ async def storages_with_class(objects: LogObjects) -> set[int]:
 async def check_headroom(
     objects: LogObjects, storage: int, size_bytes: int, kind: Copy = Copy.BULK
 ) -> None:
-    """Raise NotWritten if a copy of a log's data would leave too little of a local disk [C703].
+    """Raise NotWritten if a copy of a log's data would leave too little of a local disk.
 
     Args:
         storage: a result of ``objects.current_storage``.

@@ -10,7 +10,7 @@ ROUND_MS = 1_000.0
 
 
 async def keep_buffers(memory: MemoryBudget, runtime: Runtime, pool: BufferPool = BUFFERS) -> None:
-    """Let the pool share the room of the caches, until cancelled [C910]."""
+    """Let the pool share the room of the caches, until cancelled."""
     memory.buffers = pool
     try:
         while True:

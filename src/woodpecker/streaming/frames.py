@@ -201,7 +201,7 @@ class ConsumeHello:
     incarnation: str
     client: str = ""
     splits: int = 0  # how many children of this pchannel the client routes to directly
-    instance: str = ""  # random, and equal in all streams of one client [C311]
+    instance: str = ""  # random, and equal in all streams of one client
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -158,7 +158,7 @@ class ReachabilityProbe:
 
 
 class LinkProbe:
-    """Probes the addresses at which requests of this process have got no response [C370].
+    """Probes the addresses at which requests of this process have got no response.
 
     Args:
         probe: must not ask for proofs of the store, or a broken store would look like broken links.

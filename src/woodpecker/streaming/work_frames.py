@@ -110,7 +110,7 @@ class Demand(Struct, frozen=True, kw_only=True):
 class Jobs(Struct, frozen=True, kw_only=True):
     """Messages that are locked for this worker, in columns. ``indexes`` is empty if all are 0.
 
-    ``suspects`` has the offsets of those that the program should run alone [C87].
+    ``suspects`` has the offsets of those that the program should run alone.
     """
 
     worker: int

@@ -88,7 +88,7 @@ class Expiring(Topic):
 
 
 class Unjoined(Expiring):
-    """The logs stay below the usual bound on slices, so those that are due are kept [C930]."""
+    """The logs stay below the usual bound on slices, so those that are due are kept."""
 
     settings = SETTINGS
 

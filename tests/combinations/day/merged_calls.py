@@ -22,7 +22,7 @@ MEASURED_S = 1
 class MergedCalls(Feature):
     """Calls share a batch of the topic, which the rest of the day reads, resets and restores.
 
-    Credits are scaled down for the whole day, so that a flood of some kilobytes widens one [C900].
+    Credits are scaled down for the whole day, so that a flood of some kilobytes widens one.
     """
 
     def prepare(self, day):

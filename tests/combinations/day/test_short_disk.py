@@ -45,7 +45,7 @@ async def _is_unarchived(store):
 
 @pytest.fixture(autouse=True)
 def _with_short_disk(monkeypatch):
-    # Slices that would exceed a step must not be joined [C701], so they can only be archived.
+    # Slices that would exceed a step must not be joined, so they can only be archived.
     monkeypatch.setattr(expiry, "_is_unjoined", _is_unarchived)
     monkeypatch.setitem(CHOICES["access"], "short_disk", ShortDisk)
 

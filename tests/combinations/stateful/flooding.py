@@ -95,7 +95,7 @@ def _count_paths(session, trial, on_merge):
 
 @contextmanager
 def usual_credit_of(setup):
-    """Scale the credit down, so that a few kilobytes make a stream busy [C900]."""
+    """Scale the credit down, so that a few kilobytes make a stream busy."""
     with ExitStack() as stack:
         if size_bytes := setup.credit_bytes:
             for name, value in (

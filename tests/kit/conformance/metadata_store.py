@@ -135,7 +135,7 @@ class MetadataStoreSuite(StoreFixtures):
     async def test_a_key_can_be_removed_by_its_version_or_else_by_any(
         self, store: MetadataStore
     ) -> None:
-        """This is how the records of expired broadcasts are removed [C828]."""
+        """This is how the records of expired broadcasts are removed."""
         others = [f"{KEY}-longer", f"{KEY}s/below"]
         for key in others:
             await store.put(key, b"stays", expect=None)

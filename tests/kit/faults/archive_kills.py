@@ -36,7 +36,7 @@ from woodpecker.streaming.requests.splits import Portion, SplitLog
 
 SETTINGS = {
     **BUSY,
-    # With so little memory, rounds begin early, and wait side by side for their records [C435].
+    # With so little memory, rounds begin early, and wait side by side for their records.
     "tail_bytes": 192 << 10,
     "archive_min_age_ms": 6000,
     "archive_object_bytes": 32 << 10,

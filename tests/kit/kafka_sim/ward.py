@@ -1,4 +1,4 @@
-"""Gives a running cluster one ailment, and checks the rule for sick members [C370 to C374]."""
+"""Gives a running cluster one ailment, and checks the rule for sick members."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Ward:
                 self.moves = await self._watch(plan.active_s)
                 self.store_fault = "".join(one.examiner.store_fault for one in self._coordinators())
             await self._watch(2 * WARM_S)
-            self._expect("C371", not self.blamed, f"all had the same trouble, but {self.blamed}")
+            self._expect("blame", not self.blamed, f"all had the same trouble, but {self.blamed}")
             return
         for probation_s in (PROBATION_S, SECOND_PROBATION_S)[: 1 + plan.relapses]:
             with ailing(town, plan.ailment, members, 1):
@@ -66,18 +66,18 @@ class Ward:
             self.moves += await self._watch(RETURNS_S, until=lambda: bool(self._unready()))
         self.moves += await self._watch(FLOWS_S)
         late = await self._watch(self._plan.active_s - FLOWS_S)
-        self._expect("C372", not late, f"{late} logs moved although the fault had not changed")
-        self._expect("C371", self.longest_wait_s < FLOWS_S, f"a wait of {self.longest_wait_s} s")
+        self._expect("draining", not late, f"{late} logs moved although the fault had not changed")
+        self._expect("blame", self.longest_wait_s < FLOWS_S, f"a wait of {self.longest_wait_s} s")
         unready = self._unready()
         is_right = unready == [victim] if self._plan.ailment in OF_STORE else len(unready) == 1
-        self._expect("C372", is_right, f"{victim} has the ailment, and {unready} are not ready")
+        self._expect("draining", is_right, f"{victim} has the ailment, and {unready} are not ready")
 
     async def _check_return(self, probation_s: float) -> None:
         town = self._town
         # A flapping store may have been well for a while, and an isolated member counts as gone.
         if self._plan.ailment not in ("flaps", "isolated"):
             await self._watch(probation_s)
-            self._expect("C373", self._unready(), f"it is back within {probation_s} s")
+            self._expect("recovery", self._unready(), f"it is back within {probation_s} s")
 
         def is_back() -> bool:
             return (
@@ -85,7 +85,7 @@ class Ward:
             )
 
         await self._watch(RETURNS_S, until=is_back)
-        self._expect("C373", is_back(), "a repaired member is not ready, or leads no log")
+        self._expect("recovery", is_back(), "a repaired member is not ready, or leads no log")
 
     async def _watch(self, seconds: float, until: Callable[[], bool] = lambda: False) -> int:
         """Let time pass, and return how many terms were given out meanwhile."""
@@ -98,7 +98,9 @@ class Ward:
             for term in self._coordinators():
                 fleet = term.membership.fleet
                 self.blamed |= fleet.sick
-                self._expect("C373", len(fleet.sick) < self._plan.members, "no member is eligible")
+                self._expect(
+                    "recovery", len(fleet.sick) < self._plan.members, "no member is eligible"
+                )
                 for name, record in term.assigner.records().items():
                     self._terms[name] = max(record.term, self._terms.get(name, 0))
         return sum(self._terms.values()) - before

@@ -126,7 +126,7 @@ class Registration(NamedTuple):
 
 
 class RegistrationModel(Model[Registration]):
-    """After a loss or a restore, runs 2 and 3 of one node send heartbeats [C585]."""
+    """After a loss or a restore, runs 2 and 3 of one node send heartbeats."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug

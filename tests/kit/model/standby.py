@@ -1,4 +1,4 @@
-"""Standbys beside a writer that may close or die, by ``log/rules/standby.py`` [C250] [C251]: "standby".
+"""Standbys beside a writer that may close or die, by ``log/rules/standby.py`` [C250]: "standby".
 
 Any read or write may be delayed for any time. The one assumption about speed is that a live writer
 does what it has to do before a standby has looked twice. A paused writer counts as dead here, and

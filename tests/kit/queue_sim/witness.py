@@ -132,7 +132,7 @@ class Witness:
                 if job.is_confirmed and is_newest and not jobs.plan.is_reset:
                     town.fail("C85", f"{_name(queue, offset)} is delivered after its confirmed ack")
                 if 0 < jobs.plan.max_deliveries < handout.deliveries:
-                    town.fail("C87", f"{_name(queue, offset)} is delivered too often")
+                    town.fail("deliveries", f"{_name(queue, offset)} is delivered too often")
                 job.handouts.setdefault(handout.generation, []).append((term, town.loop.time()))
                 job.deliveries = max(job.deliveries, handout.deliveries)
                 self._lock(worker, offset, is_new=True)

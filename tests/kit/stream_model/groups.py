@@ -103,7 +103,7 @@ Step = tuple[LiveGroup, list[Effect]]
 
 
 def step(group: LiveGroup, events: Sequence[Event], now_ms: float) -> Step:
-    """Apply events as the coordinator does, which may answer a lone heartbeat at once [C651]."""
+    """Apply events as the coordinator does, which may answer a lone heartbeat at once."""
     rules, first = ClassicRules(group, first_wait_ms=0), events[0]
     if isinstance(first, Beat) and len(events) == 1:
         error = rules.renew(first, now_ms)

@@ -216,8 +216,8 @@ SUBSCRIPTIONS = cases.Part(
         _mutant("C110: a replaced leader reports its rows", proves_reads=False),
         _mutant("C111: the table is valid before the copy is complete", marks_last=False),
         _mutant("C111: leftover cursors are copied again", copies_once=False),
-        _mutant("C112: a replaced leader confirms a cursor", proves_cursor_writes=False),
-        _mutant("C112: a cursor is confirmed after the upgrade", checks_level_again=False),
+        _mutant("a replaced leader confirms a cursor", proves_cursor_writes=False),
+        _mutant("a cursor is confirmed after the upgrade", checks_level_again=False),
         _mutant("C113: cursors are deleted before the copy is safe", deletes_when_safe=False),
     ),
 )

@@ -255,7 +255,7 @@ def _joins(plan: Plan, rng: random.Random) -> None:
 
 
 def _one_channel(plan: Plan, rng: random.Random) -> None:
-    """A log's only channel is trimmed, so that it gets a partial archive [C565]."""
+    """A log's only channel is trimmed, so that it gets a partial archive."""
     strikes = plan.strikes
     _joins(plan, rng)
     plan.channels, plan.adds_channels, plan.strikes, plan.progress = 1, False, strikes, ""

@@ -1,4 +1,4 @@
-"""A short ``max.compaction.lag.ms`` does not wait for the archive's usual rounds [C761]."""
+"""A short ``max.compaction.lag.ms`` does not wait for the archive's usual rounds."""
 
 from __future__ import annotations
 

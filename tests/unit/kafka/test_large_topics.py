@@ -1,4 +1,4 @@
-"""Creating and deleting many partitions does not hold up a small topic [C762]."""
+"""Creating and deleting many partitions does not hold up a small topic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reading a range that is known to be written [C786]."""
+"""Reading a range that is known to be written."""
 
 import asyncio
 

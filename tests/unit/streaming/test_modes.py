@@ -1,4 +1,4 @@
-"""A channel keeps the mode that it was created with [C290, C291, C292]."""
+"""A channel keeps the mode that it was created with [C291]."""
 
 import asyncio
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""A native producer's credit follows the window of a log in a distant bucket, on virtual time [C900]."""
+"""A native producer's credit follows the window of a log in a distant bucket, on virtual time."""
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -13,7 +13,7 @@ A *turn* is the permission to start one piece of work. Three decisions are made 
    that a heavy client cannot delay the light ones.
 
 Costs are estimates from counts, so that a simulation is repeatable. A turn only starts work and holds
-nothing, so whoever waits for one with memory or a lock cannot cause a deadlock [C680].
+nothing, so whoever waits for one with memory or a lock cannot cause a deadlock.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ Only partitions that have changed are read, and only their topics are decoded. `
 has the responses for the others.
 A waiting Fetch keeps the batches that it has read, and counts them as delivered when it responds.
 
-[C313] A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
+A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
 ends on time, with the records of its other partitions, so a client need not obey the throttle time.
-So does a Fetch that waits for memory, whose client keeps its place in line for the next one [C541].
+So does a Fetch that waits for memory, whose client keeps its place in line for the next one.
 """
 
 from __future__ import annotations
@@ -287,7 +287,7 @@ class _FetchPoll:
             session.empty_answer.when_due(self._context.scheduler, session.version, self._time_out)
 
     async def _wait_with_memory(self, change: asyncio.Future[None]) -> None:
-        """Keep only what the records need, and respond early if others wait for that [C542]."""
+        """Keep only what the records need, and respond early if others wait for that."""
         memory, reservation = self._context.memory, self._context.session.responses.next
         if self._size <= memory.small_bytes:
             reservation.release()
@@ -501,7 +501,7 @@ class _FetchPoll:
         most_bytes = min(most_bytes, line.step_bytes - memory.small_bytes)
         is_small = offset >= partition.end
         if not is_small and not line.admits(self._size + most_bytes):
-            # A consumer that keeps up does not queue behind those that catch up [C722].
+            # A consumer that keeps up does not queue behind those that catch up.
             is_small = partition.is_near_end(offset, memory.small_bytes - self._size)
             room_bytes = max(memory.light.step_bytes, responses.next.size_bytes) - self._size
             most_bytes = min(most_bytes, max(room_bytes, 1))

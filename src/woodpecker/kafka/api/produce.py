@@ -170,7 +170,7 @@ class ProduceHandler:
     async def _wait_for_quotas(
         self, partitions: Sequence[Partition | None], batches: Sequence[bytes]
     ) -> bool:
-        """Stall the connection until its shares cover the batches [C720], and say if it had to ask.
+        """Stall the connection until its shares cover the batches, and say if it had to ask.
 
         Kafka delays the next request instead, which a client can escape by reconnecting.
         """

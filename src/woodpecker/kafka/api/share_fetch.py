@@ -229,7 +229,7 @@ class _SharePoll:
         return True
 
     def _reserved(self) -> SharedPartition | None:
-        """Return the partition whose suspect the client must run alone, if there is one [C87]."""
+        """Return the partition whose suspect the client must run alone, if there is one."""
         return next((one for one in self._session.attached.values() if one.is_reserved), None)
 
     async def _poll(self, partitions: Sequence[SharedPartition]) -> None:

@@ -93,7 +93,7 @@ async def proven(
 
 
 async def create(context: RequestContext, group: RunningShareGroup, *, has_topics: bool) -> None:
-    """Create the group unless it exists. Raises: KafkaRefusal: also if it is a consumer group [C94]."""
+    """Create the group unless it exists. Raises: KafkaRefusal: also if it is a consumer group."""
     if group.stored.is_created:
         return
     await group.log.allow_shares()

@@ -212,7 +212,7 @@ class BatchAppender:
         number = self._sequenced.transaction_of_write(sent.vcid, who, verified, now.monotonic_us)
         if isinstance(number, Refuse):
             return number
-        # The later batches of a long transaction would only use up the log's allowance [C660].
+        # The later batches of a long transaction would only use up the log's allowance.
         if verified is not None:
             self._opening.add(name)
         return TxnRecords(**asdict(records), number=number, transactional_id=name)

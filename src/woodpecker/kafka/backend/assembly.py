@@ -85,7 +85,7 @@ def _has_one_disk(node: StreamingNode, mode: str) -> bool:
 
 
 class _SteppingAside:
-    """Says whether to turn clients away. That lasts until the others list this member again [C355]."""
+    """Says whether to turn clients away. That lasts until the others list this member again."""
 
     def __init__(self, node: StreamingNode) -> None:
         self._node = node

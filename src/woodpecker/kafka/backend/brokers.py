@@ -103,7 +103,7 @@ class BrokerList:
 
         seen = await self._records.load(KAFKA_BROKERS)
         if seen.record is not None and seen.record == decide(seen.record):
-            # Write although nothing changes, to fence a coordinator that is forgetting us [C402].
+            # Write although nothing changes, to fence a coordinator that is forgetting us.
             with suppress(Conflict):
                 await self._records.put(KAFKA_BROKERS, seen.record, expect=seen.version)
             seen = await self._records.load(KAFKA_BROKERS)
@@ -221,7 +221,7 @@ class BrokerList:
         state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")
         self._zones = {node.node: node.zone for node in state.nodes if node.zone}
         alive = [node for node in state.nodes if node.is_alive and node.node != self._node]
-        # A sick member turns clients away once its logs have left [C355].
+        # A sick member turns clients away once its logs have left.
         alive = [node for node in alive if node.pchannels or not node.sick]
         # A copy of a store names the original's members, and clients must not be sent there.
         known = self._has_other_store

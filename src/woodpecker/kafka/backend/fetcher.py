@@ -3,7 +3,7 @@
 An ``OffsetReader`` finds the stored batches, unless they are among the newest. Kafka's own batches
 are returned as they were stored, and native messages are packed into new ones.
 
-[C55] A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
+A Fetch passes over offsets that hold no message. If no batch follows them, the response ends
 with a commit marker at the last of them. Connect and Streams wait until their position reaches the
 end of a partition, and would otherwise wait forever.
 """
@@ -71,7 +71,7 @@ class Found(Struct, kw_only=True):
             self.next, self.is_in_gap = offset, True
 
     def end_gap(self) -> None:
-        """End the response with a marker, because its last offsets were skipped [C55]."""
+        """End the response with a marker, because its last offsets were skipped."""
         marker = commit_marker()
         self.add(StoredBatch(base_offset=self.next - 1, leader_epoch=-1, count=1, data=marker))
 

@@ -68,7 +68,7 @@ class ShareQueues:
     async def configure(self, group: str, changes: Mapping[str, str | None]) -> ShareGroupSettings:
         """Change the group's settings, if there are changes, and return them all.
 
-        The group's queues have the new settings when this returns [C656].
+        The group's queues have the new settings when this returns.
         """
         names = {name for name in OF_QUEUES if changes.get(name) is not None}
         if removed := (changes.keys() & OF_QUEUES) - names:

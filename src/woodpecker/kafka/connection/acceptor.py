@@ -1,4 +1,4 @@
-"""Accepts Kafka's connections in turns, as long as the process has room for them [C682].
+"""Accepts Kafka's connections in turns, as long as the process has room for them.
 
 The event loops' own servers cannot do that. They accept one connection in each iteration or
 thousands, and go on until the process has no descriptor left for its store.

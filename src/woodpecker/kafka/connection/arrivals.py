@@ -1,4 +1,4 @@
-"""Keeps the connections that are accepted and not served yet, and chooses the next one [C682].
+"""Keeps the connections that are accepted and not served yet, and chooses the next one.
 
 Clients give up a connection after about ten seconds, and open another. In a longer line, serving the
 oldest would thus serve only clients that have left, and the line would never get shorter.

@@ -1,4 +1,4 @@
-"""Decides how many connections of Kafka's clients one process takes [C682]."""
+"""Decides how many connections of Kafka's clients one process takes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tracks the heartbeats that wait behind a slow request of their connection [C352].
+"""Tracks the heartbeats that wait behind a slow request of their connection.
 
 A client sends its next heartbeat only after the response to the last one, and responses keep their
 order. So a group member whose heartbeat is held up looks dead, although the delay is the server's.

@@ -1,4 +1,8 @@
-"""Holds memory for a large Kafka request while it arrives [C543]."""
+"""Holds memory for a large Kafka request while it arrives.
+
+A request that keeps others waiting moves to the part of the budget for slow requests, where it
+delays only other slow ones.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ connections therefore get equal shares, and leave one more share for a newcomer.
 A connection is read again at the latest when its own requests are answered. Only a request that is
 larger than ``OWN_BYTES`` may then have to wait for other connections, before the rest of it is read.
 
-[C904] Where the logs are on disks, a connection may be writing no more than a native stream. That
+Where the logs are on disks, a connection may be writing no more than a native stream. That
 keeps a disk busy, and anything more would only queue in front of the other producers' messages.
 """
 

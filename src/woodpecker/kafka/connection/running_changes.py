@@ -80,7 +80,7 @@ class RunningChanges:
         self._kind: type[Any] | None = None
 
     async def admit(self, request: object) -> bool:
-        """Wait for the changes that a request must not overtake [C353].
+        """Wait for the changes that a request must not overtake.
 
         Returns whether it is such a change itself, and may free its connection.
         """

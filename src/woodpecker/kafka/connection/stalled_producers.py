@@ -1,4 +1,4 @@
-"""Decides which connections to close, to wake transactional producers of librdkafka [C422] [C640].
+"""Decides which connections to close, to wake transactional producers of librdkafka.
 
 If the broker that coordinated its group is gone, librdkafka waits after AddOffsetsToTxn until one of
 its connections changes state (its issue 5511). It waits in the same way after three lookups that

@@ -1,4 +1,4 @@
-"""Lets a Fetch that has found no records wait longer while the server is busy [C681].
+"""Lets a Fetch that has found no records wait longer while the server is busy.
 
 A consumer asks again as soon as it has its answer, so idle consumers then poll less often. Records
 still end the wait at once.

@@ -212,7 +212,7 @@ class ConsumerRules:
         return self._changes, answers
 
     def renew(self, event: Heartbeat, now_ms: float) -> Answer | None:
-        """Answer a heartbeat that only renews a session, or return None if it needs a step [C651]."""
+        """Answer a heartbeat that only renews a session, or return None if it needs a step."""
         member = self._members.get(event.member)
         if member is None or not JOIN < event.epoch == member.epoch:
             return None
@@ -235,7 +235,7 @@ class ConsumerRules:
             self._sessions[key] = max(self._sessions[key], at_ms + self.group.session_ms)
 
     def note_written(self, now_ms: float) -> None:
-        """Extend the sessions of those who have waited for the last step's records [C652]."""
+        """Extend the sessions of those who have waited for the last step's records."""
         self.excuse(dict.fromkeys(self._drafts, now_ms))
 
     # --- before the target: who is a member, and what each subscribes to ---

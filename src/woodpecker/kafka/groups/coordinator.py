@@ -146,7 +146,7 @@ class RunningGroup:
 
     @property
     def is_share_group(self) -> bool:
-        """Whether the name is that of a share group, so that it admits no consumers [C94]."""
+        """Whether the name is that of a share group, so that it admits no consumers."""
         stored = self.log.share_groups.get(self.name)
         return stored is not None and stored.is_created
 
@@ -192,7 +192,7 @@ class RunningGroup:
         return self._classic.renew(beat, self._runtime.monotonic_ms())
 
     def _answer_at_once(self, event: Event | Heartbeat) -> Outcome | None:
-        """Answer a heartbeat that changes nothing, if all that the rules know is durable [C651]."""
+        """Answer a heartbeat that changes nothing, if all that the rules know is durable."""
         if isinstance(event, Beat) and event.member in self._consumer.group.members:
             return Error.NONE  # a commit, which does not count as a heartbeat in that protocol
         if self._events or self._is_writing:
@@ -227,7 +227,7 @@ class RunningGroup:
         return self._consumer if self._consumer.group.members else self._classic
 
     def _excuse_held_heartbeats(self) -> None:
-        """Keep a slow request from costing a member its place [C352]."""
+        """Keep a slow request from costing a member its place."""
         now_ms = self._runtime.monotonic_ms()
         held_ms = {
             member: at_ms

@@ -42,7 +42,7 @@ class ShareState:
     Attributes:
         lock: Is held while the group's queues are created, reset or deleted.
         has_had_members: Until then, members of the previous coordinator may be on their way.
-        held_until: By member, returns until when its connection has held up a heartbeat [C352].
+        held_until: By member, returns until when its connection has held up a heartbeat.
         running: The unfinished tasks of all openings, also of those that were forgotten.
     """
 
@@ -216,7 +216,7 @@ class RunningShareGroup:
         starts = starts_of(before.partitions, partitions, start)
         # A setting that the group never had is left alone, because native workers may have set it.
         names, applied = set(before.applied), None
-        # A change of the settings meanwhile may have missed these queues, or been undone [C656].
+        # A change of the settings meanwhile may have missed these queues, or been undone.
         while applied != (wanted := _of_queues(self.stored.settings)):
             applied = wanted
             names.update(applied)

@@ -32,7 +32,7 @@ def measure_store(path: Path, directory: Path) -> DiskSpace:
 
 
 def set_aside(directory: Path, size_bytes: int) -> None:
-    """Make a file in a directory hold this much, or delete it for 0 [C705]. Raises: OSError.
+    """Make a file in a directory hold this much, or delete it for 0. Raises: OSError.
 
     Any number of processes may do this at once, because nobody reads the file.
     """

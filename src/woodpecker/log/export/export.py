@@ -431,7 +431,7 @@ class _Export:
     async def _write_large(
         self, output: Output, objects: ObjectStore, name: str, info: ObjectInfo
     ) -> bool:
-        """Copy an object part by part. Return False if it was deleted meanwhile [C575]."""
+        """Copy an object part by part. Return False if it was deleted meanwhile."""
         etags, checkers = set[str](), list[Checker]()
 
         async def read(start: int, length: int) -> Buffer:

@@ -1,4 +1,4 @@
-"""Reads and checks objects part by part, so that copying one needs little memory [C575]."""
+"""Reads and checks objects part by part, so that copying one needs little memory."""
 
 from __future__ import annotations
 

@@ -415,7 +415,7 @@ class NodeMaintenance:
             self._jobs.setdefault(name, _Job(run=lambda: self._close(manifest, segment)))
 
     def _close_if_overdue(self, manifest: Manifest) -> None:
-        """Close an OPEN segment that its writer, or a successor, has failed to close [L59]."""
+        """Close an OPEN segment that its writer, or a successor, has failed to close."""
         name, segment = manifest.name, manifest.open_segment
         place = None if segment is None else place_of(self._holder.identity, segment)
         if segment is None or place is None or manifest.awaits_journals:

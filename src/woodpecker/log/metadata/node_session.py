@@ -8,7 +8,7 @@ If the store has leases (``presence.py``), a heartbeat reads the record and writ
 there is news. If each write costs money, heartbeats slow down to one every ten seconds, as soon as
 all watchers understand that.
 
-[C585] A node whose record is missing or from an earlier run registers again, once the metadata has
+A node whose record is missing or from an earlier run registers again, once the metadata has
 its store's marker. That follows a loss or a restore, after which the repair needs this node.
 """
 
@@ -225,7 +225,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         return None
 
     async def _register_again(self) -> StoredNode | None:
-        """Return the record after that, or None if the metadata is another store's [C585]."""
+        """Return the record after that, or None if the metadata is another store's."""
         store_id = await self._read_store_id()
         if self._store_id and not store_id:
             raise Unavailable(f"{self._url} is empty: restore it, or run `woodpecker repair`")

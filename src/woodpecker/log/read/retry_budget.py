@@ -77,7 +77,7 @@ class Waiting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Patience:
-    """When a reader gives up on entries that are known to be written [C786].
+    """When a reader gives up on entries that are known to be written.
 
     Attributes:
         limit_ms: for how long every attempt may fail.

@@ -4,7 +4,7 @@ Freeing needs room itself. A segment goes only when all of it has been copied, a
 when its live slices have been moved. The free space therefore has three parts:
 
 1. The *headroom* is for records, checkpoints and copies. Producers never use it.
-2. [C700] The *reserve* is what the logs need in order to free a segment each. Producers never use
+2. The *reserve* is what the logs need in order to free a segment each. Producers never use
    it either, so the oldest segment can always be freed. It is only a number, not a file.
 3. The rest is *usable*.
 
@@ -19,27 +19,27 @@ defaults. The first four are in ``Room``, and the last is ``is_exhausted``.
     full       1 byte usable             Producers are refused, and moves may use the set-aside file.
     exhausted  8 MiB free                Even a record may not fit, so all of that file is given up.
 
-[C701] A sixteenth of the usable space is a *step*. If that is less than a whole segment, the disk is
+A sixteenth of the usable space is a *step*. If that is less than a whole segment, the disk is
 *short*. A segment then holds one step, and every kind of work that frees space begins as soon as a
 step waits for it. Less usable space makes smaller steps, so whatever waits keeps fitting.
 
-[C702] Producers may write a quarter of the usable space each second, and are refused when none is left.
+Producers may write a quarter of the usable space each second, and are refused when none is left.
 
-[C703] Copies that free a whole object come before those that free a part of a segment. They may use
+Copies that free a whole object come before those that free a part of a segment. They may use
 nearly all the headroom, of which rounds leave half unless they can finish their segment.
 
-[C704] This rule changes only when work begins. What may be deleted does not depend on the free
-space, so a short disk overrides no retention, subscription or backup.
+The free space decides only when work begins. What may be deleted does not depend on
+it, so a short disk overrides no retention, subscription or backup.
 
-[C705] Another program can take the headroom too. A short disk therefore keeps some space in the
+Another program can take the headroom too. A short disk therefore keeps some space in the
 *set-aside file*, which is given up only for work that frees space. Although its name on disk is
 ``freeing-reserve``, it has nothing to do with the reserve: that holds back our own producers, and
 the file holds back other programs.
 
-[C785] The file grows with the logs, and goes when the disk is no longer short or the service stops.
+The file grows with the logs, and goes when the disk is no longer short or the service stops.
 It stays on a tight disk, where the next start may need it in order to free space.
 
-[C740] A program that is still filling the disk would take that space as well. On a nearly exhausted
+A program that is still filling the disk would take that space as well. On a nearly exhausted
 disk, it is therefore given up only once the free space stands still, or after twenty seconds.
 """
 
@@ -84,7 +84,8 @@ LENT_MS = 10_000.0  # for how long its space stays free after it was needed
 # It grows in parts, each as large as what records need. A copy begins only if several times
 # its size is free, so every stored byte counts many times.
 ASIDE_PARTS, ASIDE_PER_STORED_BYTE = 6, 16
-STILL_MS, STILL_LOOKS = 1_000.0, 20  # of C740
+# The file waits until the free space stands still for this long, but only so many times.
+STILL_MS, STILL_LOOKS = 1_000.0, 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,10 +108,10 @@ class Room:
     """What the free space allows.
 
     Attributes:
-        step_bytes: the size of a segment, and how much may wait for each kind of work [C701].
+        step_bytes: the size of a segment, and how much may wait for each kind of work.
         round_bytes: the most that one round copies.
         is_short, is_tight, is_full: the states in the table above. Each implies those before it.
-        rate_bytes_s: what the producers of one log may write, or 0 if there is no limit [C702].
+        rate_bytes_s: what the producers of one log may write, or 0 if there is no limit.
         look_ms: when to measure again.
     """
 
@@ -134,7 +135,7 @@ def room_on(
     """Decide how to use a disk.
 
     Args:
-        reserve_bytes: the sum of ``reserve_of`` for all logs on the disk [C700].
+        reserve_bytes: the sum of ``reserve_of`` for all logs on the disk.
         writers: the number of those logs that are being written.
     """
     usable_bytes = disk.free_bytes - disk.headroom_bytes - reserve_bytes
@@ -176,7 +177,7 @@ def copying_bytes(log: Layout, needed_from: int, backlog_bytes: int, segment_byt
 
 
 def reserve_of(log: Layout, copy_bytes: int, *, seals_by_copying: bool) -> int:
-    """Return the space that a log needs in order to free its oldest segment [C700].
+    """Return the space that a log needs in order to free its oldest segment.
 
     Nothing is freed until the record that allows it is sealed, with all that precedes it [C58].
 
@@ -196,7 +197,7 @@ class Copy(Enum):
 
 
 def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:
-    """Return whether an object may be written now [C703].
+    """Return whether an object may be written now.
 
     A small one may go further than a large one, so that a few live messages never keep a whole
     segment from being freed.
@@ -214,13 +215,13 @@ def may_copy(disk: DiskSpace, size_bytes: int, kind: Copy) -> bool:
 
 
 def may_begin_round(disk: DiskSpace, round_bytes: int, copy_bytes: int) -> bool:
-    """Return whether a log may copy more, given the result of ``copying_bytes`` [C703]."""
+    """Return whether a log may copy more, given the result of ``copying_bytes``."""
     leaves_half = disk.free_bytes - round_bytes >= disk.headroom_bytes // 2
     return leaves_half or disk.free_bytes - copy_bytes >= _for_records_bytes(disk)
 
 
 def may_join(room: Room, size_bytes: int, partitions: int) -> bool:
-    """Return whether a log with so many partitions may join slices of this size [C701].
+    """Return whether a log with so many partitions may join slices of this size.
 
     Each partition keeps up to one slice beyond its retention, and together those must fit a step.
     """
@@ -239,7 +240,7 @@ class PartlyDead(NamedTuple):
 def to_rewrite(
     objects: Sequence[PartlyDead], disk: DiskSpace, room: Room, deleting_bytes: int
 ) -> Iterable[int]:
-    """Yield the tokens of the objects of one log whose live slices are moved next [C703].
+    """Yield the tokens of the objects of one log whose live slices are moved next.
 
     They are those that free most for their work, and only as many as can be finished.
 
@@ -264,10 +265,10 @@ def to_rewrite(
 
 
 def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
-    """Return the size that the set-aside file should have on a short disk [C705].
+    """Return the size that the set-aside file should have on a short disk.
 
     Args:
-        stored_bytes: what the logs and their archives take of the disk [C785].
+        stored_bytes: what the logs and their archives take of the disk.
     """
     spare_bytes = disk.free_bytes + disk.aside_bytes - 2 * _for_records_bytes(disk)
     # It never shrinks here, because its space is given up only for work that frees space.
@@ -275,7 +276,7 @@ def set_aside_bytes(disk: DiskSpace, stored_bytes: int) -> int:
 
 
 def keeps_aside_when_stopped(disk: DiskSpace, room: Room, stored_bytes: int) -> bool:
-    """Return whether the set-aside file outlasts a node that stops [C785]."""
+    """Return whether the set-aside file outlasts a node that stops."""
     # A larger file is for the larger logs of another worker.
     is_shared = disk.aside_bytes > _wanted_aside_bytes(disk, stored_bytes)
     return room.is_tight and (stored_bytes >= _for_records_bytes(disk) or is_shared)
@@ -294,7 +295,7 @@ def lent_to_copies(disk: DiskSpace) -> DiskSpace:
 
 
 def may_lend(disk: DiskSpace, before: DiskSpace | None) -> bool:
-    """Return whether the set-aside file may shrink now, given the disk of ``STILL_MS`` ago [C740]."""
+    """Return whether the set-aside file may shrink now, given the disk of ``STILL_MS`` ago."""
     if disk.free_bytes >= disk.headroom_bytes // 2:
         return True
     # The service's own heartbeats take a little all the time.

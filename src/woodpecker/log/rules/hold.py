@@ -25,7 +25,7 @@ HURRY_EVERY_MS, SAVED_HURRIES = 125.0, 4
 
 
 class Hold:
-    """Holds a partial block until as many batches have arrived as were just acknowledged [C351].
+    """Holds a partial block until as many batches have arrived as were just acknowledged.
 
     Attributes:
         until_ms: no partial block is sent before this time.
@@ -49,7 +49,7 @@ class Hold:
         self._missing, self._begun_ms = batches, now_ms
 
     def prolong(self, now_ms: float) -> None:
-        """Note a client that has come back, but must wait for a read before it can write [C344]."""
+        """Note a client that has come back, but must wait for a read before it can write."""
         if self.until_ms > now_ms:
             self.until_ms = max(self.until_ms, self._begun_ms + LONGEST_SHARE * self._put_ms)
 
@@ -58,7 +58,7 @@ class Hold:
         self.until_ms = min(self.until_ms, max(self._begun_ms + HOLD_MS, now_ms + RETURN_MS))
 
     def may_hurry(self, now_ms: float, *, in_flight: int) -> bool:
-        """Return whether a partial block would wait now, and may skip that wait [C660]."""
+        """Return whether a partial block would wait now, and may skip that wait."""
         would_wait = in_flight == 1 or (not in_flight and self.until_ms > now_ms)
         return would_wait and self._put_ms >= SLOW_PUT_MS and self._hurried_until_ms <= now_ms
 

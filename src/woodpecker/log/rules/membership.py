@@ -102,7 +102,7 @@ def beaten(record: NodeRecord, load: Load, *, now_ms: int) -> NodeRecord:
 
 
 def is_outdated(found: NodeRecord | None, own: NodeRecord) -> bool:
-    """Whether a running node replaces this record, which a loss or a restore has left [C585]."""
+    """Whether a running node replaces this record, which a loss or a restore has left."""
     return found is None or found.boot < own.boot
 
 

@@ -14,7 +14,7 @@ tell a dead writer from an idle or a paused one, so nothing here may harm a writ
 - [L58] A replica closes the segment as a takeover would, but under the writer's own epoch and token.
   The first closing CAS decides, and the writer continues from that end in a new segment, whichever
   end it had found itself.
-- [L59] A replica does so only if the writer's token has ``CONTINUES``, because writers of older
+- A replica does so only if the writer's token has ``CONTINUES``, because writers of older
   versions end when their segment is closed. It waits until the writer is overdue to close the
   segment itself, so that an idle writer is not disturbed.
 - [L1020] A read to the end does not wait for that. It asks the replicas itself, and begins once the
@@ -92,12 +92,12 @@ def lagging(reports: Mapping[int, Report]) -> list[int]:
 
 
 def announcing(token: str) -> str:
-    """Turn a random token into that of a writer which can continue in a new segment [L59]."""
+    """Turn a random token into that of a writer which can continue in a new segment."""
     return token[: -len(CONTINUES)] + CONTINUES
 
 
 def may_close_for(segment: Segment) -> bool:
-    """Whether the segment's writer can continue after its replicas have closed it [L59]."""
+    """Whether the segment's writer can continue after its replicas have closed it."""
     return segment.ensemble is not None and segment.token.endswith(CONTINUES)
 
 
@@ -120,6 +120,6 @@ def age_ms(manifest: Manifest, now_ms: int) -> int:
 
 
 def close_in_ms(manifest: Manifest, place: int, *, age_ms: float, idle_ms: float) -> float:
-    """Return how much longer the replica at index ``place`` leaves closing to the writer [L59]."""
+    """Return how much longer the replica at index ``place`` leaves closing to the writer."""
     late_ms = age_ms - manifest.options.segment_max_age_s * 1000
     return OVERDUE_MS + place * TURN_MS - min(late_ms, idle_ms)

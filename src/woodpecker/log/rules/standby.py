@@ -7,7 +7,7 @@ changes the store's *call record*, which is the only record that a client with i
 [C250] A standby takes over only the epoch that it has found closed or silent. The CAS that raises
 the epoch is refused for every other standby, which then watches the winner from the beginning.
 
-[C251] A standby counts silence only after it has asked the writer of that epoch for heartbeats and
+A standby counts silence only after it has asked the writer of that epoch for heartbeats and
 changed the call record, in that order. It does both again if the writer may have sent all that were
 asked for. Silence is counted in successful reads, so an outage or a pause of the standby itself
 adds none.

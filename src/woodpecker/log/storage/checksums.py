@@ -4,9 +4,9 @@
 and has refused another with a wrong one for its digest.
 [L66] An upload counts as checked only if the bucket also refuses a wrong checksum that was sent after
 the upload had ended. Uploads that end at about the same time share that request.
-[L67] Checksums never make a write fail. After any trouble with them, objects are written without one
+Checksums never make a write fail. After any trouble with them, objects are written without one
 for a while, and their writers read them back.
-[C1042] AWS itself is never probed. It documents the check, and bills the PUTs that it refuses.
+AWS itself is never probed. It documents the check, and bills the PUTs that it refuses.
 """
 
 from __future__ import annotations

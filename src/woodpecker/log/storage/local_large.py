@@ -1,7 +1,7 @@
 """Writes and reads the large files of a directory store, past the page cache where possible. Blocks.
 
 Only whole units are written directly. The rest goes through the cache, so a file is never padded
-and never longer than its object [L62].
+and never longer than its object.
 
 A log's sync waits for all that its disk was given before, including direct writes that are still in
 the disk's own cache. So a large file is synced in steps, which costs little without the page cache.

@@ -24,7 +24,7 @@ class Disks(Protocol):
         """Return None for a bucket, or if the disk cannot be measured. A write then says why."""
 
     async def set_aside(self, storage: str, size_bytes: int) -> None:
-        """Keep this much where other programs cannot take it, if that is possible [C705]."""
+        """Keep this much where other programs cannot take it, if that is possible."""
 
 
 class LocalDisks:

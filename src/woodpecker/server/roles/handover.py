@@ -2,7 +2,7 @@
 
 A client that loses a connection asks another member for metadata at once. That member needs a
 coordinator to respond, and the client's other requests wait behind the response. So the next
-coordinator is elected first, while all messages still flow, and it then moves the pchannels [C421].
+coordinator is elected first, while all messages still flow, and it then moves the pchannels.
 """
 
 from __future__ import annotations

@@ -2,10 +2,10 @@
 
 ``core/access/quotas.py`` has the arithmetic. Use everything here on one event loop.
 
-[C310] A reader asks for room before it reads, and is charged afterwards. A batch of any size may
+A reader asks for room before it reads, and is charged afterwards. A batch of any size may
 begin while there is room, and its excess delays the next turn.
 
-[C311] Readers that find no room wait in one line for each quota. Nobody passes the line, except with
+Readers that find no room wait in one line for each quota. Nobody passes the line, except with
 what is left of an earlier turn. The turns go to programs in rotation, however many readers each has.
 If one program has read beyond its turn, those of the others are as long for a while. A program that
 keeps up therefore rarely waits for one that replays.

@@ -23,7 +23,7 @@ async def mode_problem(env: Environment, mode: str) -> str:
 
 
 async def check_understood(env: Environment, request: CreateChannel) -> None:
-    """Refuse a mode that an older coordinator would store without applying it [C290].
+    """Refuse a mode that an older coordinator would store without applying it.
 
     Raises: InvalidRequest, Unavailable.
     """

@@ -64,7 +64,7 @@ class Balancer:
             if record.owner is not None and status is not None and is_admitting(status):
                 latest = rates_in(self._membership.traffic(record.owner.node, name), status.bytes_s)
                 self._rates[name] = averaged(self._rates.get(name, latest), latest, part)
-        # A log would look lighter on an older member, and could be moved back and forth [C662].
+        # A log would look lighter on an older member, and could be moved back and forth.
         is_known = all(
             self._membership.counts_requests(one.node) for one in self._membership.fit(self.level)
         )

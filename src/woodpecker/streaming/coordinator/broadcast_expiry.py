@@ -1,4 +1,4 @@
-"""Removes the records of broadcasts whose keys need not be remembered any more [C828].
+"""Removes the records of broadcasts whose keys need not be remembered any more.
 
 Before the id of such a broadcast is released, a ``BroadcastExpiry`` names it. Those records are
 sorted by time, so the work does not grow with the number of broadcasts that are kept.

@@ -242,7 +242,7 @@ class BroadcastManager:
             raise _refused(ErrorCode.INVALID, text)
 
     async def _check_level(self, request: Broadcast) -> None:
-        """Refuse options that the store's feature level does not allow [C827]."""
+        """Refuse options that the store's feature level does not allow."""
         if self._level < BARRIERS:
             self._level = max(await find_level(self._records), self._level)
         if self._level < BARRIERS and isinstance(request, SendBroadcast):
@@ -498,7 +498,7 @@ class BroadcastManager:
         task.store(await self._records.change(keys.broadcast(task.number), decide, seen=seen))
 
     async def _release(self, record: BroadcastRecord) -> None:
-        # If the id were released first, a crash could leave the records for ever [C828].
+        # If the id were released first, a crash could leave the records for ever.
         await self._expirer.note(record)
         await self._ids.release(record.id)
 

@@ -21,7 +21,7 @@ BUDGET_MS = 1_000.0
 
 
 class Budgeter:
-    """Compares the busy logs with the processes [C403]. Use it on one event loop."""
+    """Compares the busy logs with the processes. Use it on one event loop."""
 
     def __init__(
         self,

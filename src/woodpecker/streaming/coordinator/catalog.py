@@ -170,7 +170,7 @@ class ChannelCatalog:
         """Return the changes that a member's copy lacks.
 
         Args:
-            may_describe: the coordinator may answer from memory without a fresh heartbeat [C473].
+            may_describe: the coordinator may answer from memory without a fresh heartbeat.
 
         Raises: Unavailable.
         """

@@ -55,7 +55,7 @@ class Examiner:
             self._examine()
 
     def hear(self, report: HealthReport) -> None:
-        """Act on what a node knows of other coordinators [C374]."""
+        """Act on what a node knows of other coordinators."""
         now_ms, epoch = self._runtime.monotonic_ms(), self._context.epoch
         if report.epoch > epoch:
             self._context.on_deposed(f"a member reports to coordinator {report.epoch}")

@@ -157,7 +157,7 @@ class Partitions:
     async def _each(
         self, work: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
     ) -> list[Result]:
-        """Work on partitions, without filling the store's queues or the event loop [C762]."""
+        """Work on partitions, without filling the store's queues or the event loop."""
 
         async def in_turn(item: Item) -> Result:
             async with self._room:

@@ -148,7 +148,7 @@ class Pchannels:
         return await self._records.change(PCHANNELS.key(new.name), partial(_made, new))
 
     def logs_wanted(self, leading: int, *, is_pinned: bool) -> int:
-        """Return over how many shared logs new partitions should be spread [C293].
+        """Return over how many shared logs new partitions should be spread.
 
         Args:
             leading: the number of processes that lead a log. A new coordinator knows that before
@@ -227,7 +227,7 @@ class Pchannels:
         await self._make_missing(stored.record.pchannels, is_own=is_own)
 
     async def add_pinned(self, mode: str, count: int, *, is_own: bool = False) -> None:
-        """Create ``count`` more pchannels that are pinned to a mode [C292].
+        """Create ``count`` more pchannels that are pinned to a mode.
 
         Raises: Refused (INVALID): too many. Unavailable, OutcomeUnknown: ask again.
         """
@@ -249,7 +249,7 @@ class Pchannels:
         before = before or Counters()
         if before.pchannels:
             return before
-        # These logs keep their speed even if later members are started without --pchannels [C403].
+        # These logs keep their speed even if later members are started without --pchannels.
         chosen = self._first_count if self._is_fixed else 0
         return replace(before, pchannels=self._first_count, chosen=chosen)
 

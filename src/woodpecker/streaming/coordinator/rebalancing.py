@@ -151,7 +151,7 @@ class Rebalancer:
     async def follow_level(self) -> None:
         """Put the store's feature level into force. Raises: Unavailable."""
         level = await find_level(self._context.records)
-        # Whoever sees the new level must also see the count that the upgrade has recorded [C415].
+        # Whoever sees the new level must also see the count that the upgrade has recorded.
         if self._balancer.level < AUTOSCALING <= level:
             await self._pchannels.load_chosen()
         self._balancer.level = level
@@ -188,7 +188,11 @@ class Rebalancer:
         self._start(steps, reason)
 
     def _may_split_unasked(self) -> bool:
-        """Apply [C413], except that the leaders themselves refuse a split during a backup."""
+        """Return whether logs may be split without a request.
+
+        A split is permanent, so it is not made against the operator's settings, or while a sick
+        member distorts the load. The leaders themselves refuse a split during a backup.
+        """
         fleet, standing = self._membership.fleet, self._membership.standing
         has_sick = any(
             fleet.sickness(name) and standing(name, node.record.incarnation) is not NodeHealth.GONE
@@ -296,7 +300,7 @@ class Rebalancer:
         records, joined = self._assigner.records(), self._watch.joined
         added = _splits_in([step for step in steps if not records[step.pchannel].mode])
         try:
-            # This comes first, so that the new logs are never slowed, even after a crash [C415].
+            # This comes first, so that the new logs are never slowed, even after a crash.
             if is_chosen and added:
                 await self._pchannels.choose_more(added)
             faults = await in_pool(self._change_log, by_log, LOGS_AT_ONCE)

@@ -151,7 +151,7 @@ class Coordinator:
         self._task = self._runtime.spawn(self._run(), f"coordinator at {self._address}")
 
     def resign(self) -> None:
-        """Abdicate and never stand again, but keep telling clients who leads [C421]."""
+        """Abdicate and never stand again, but keep telling clients who leads."""
         self._has_resigned = True
         self._end_term()
 

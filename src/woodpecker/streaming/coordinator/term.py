@@ -176,7 +176,7 @@ class CoordinatorTerm:
         return max(0, expected - self.membership.standings()[NodeHealth.LIVE])
 
     def may_describe(self) -> bool:
-        """Return whether members may get the catalog from memory, even while etcd is down [C473]."""
+        """Return whether members may get the catalog from memory, even while etcd is down."""
         if self.may_decide():
             return True
         now_ms = self._context.runtime.monotonic_ms()

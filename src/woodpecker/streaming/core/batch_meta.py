@@ -66,7 +66,7 @@ class Close(Struct, frozen=True, kw_only=True):
 
 
 class Limit(Struct, frozen=True, kw_only=True):
-    """Moves the tick limit, and lets the fold evict old sessions of Kafka producers [C732]."""
+    """Moves the tick limit, and lets the fold evict old sessions of Kafka producers."""
 
 
 class Create(Struct, frozen=True, kw_only=True):

@@ -58,7 +58,7 @@ MODES_BY_CHANNEL = 6
 READ_QUOTAS = 6
 # Older members would take a copier's commit for a sign that its group has not moved [C270].
 COPIES_BY_PARTITION = 6
-# An older coordinator would finish an interrupted one with empty partitions [C246].
+# An older coordinator would finish an interrupted one with empty partitions.
 PARTIAL_RESTORES = 7
 # Older members would take an empty cleanup policy for `delete`.
 EMPTY_POLICY = 7
@@ -75,9 +75,9 @@ JOINS = 9
 PARTIAL_ARCHIVES = 9
 # Older members write no stamps, so they could add a user without leaving a trace [C600].
 STAMPS = 9
-# Earlier versions check sequence numbers in a replay, so they must not know more sessions [C732].
+# Earlier versions check sequence numbers in a replay, so they must not know more sessions.
 SESSION_SWEEPS = 9
-# An older coordinator would drop the options of a broadcast, and not keep barriers in order [C827].
+# An older coordinator would drop the options of a broadcast, and not keep barriers in order.
 BARRIERS = 10
 # An older successor would not wait for the lease of a leader that is not fenced [C822].
 JOURNAL_PROOFS = 10

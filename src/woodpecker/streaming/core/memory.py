@@ -1,22 +1,22 @@
 """How a process divides its budget of memory. ``node/memory.py`` carries these rules out.
 
-[C540] Each use has a part of the budget that no other use can take, and caches fill whatever is not
+Each use has a part of the budget that no other use can take, and caches fill whatever is not
 in use. Archiving therefore never waits for clients or tidying, nor producers for consumers. Small
 requests and responses, such as heartbeats and commits, need no reservation at all.
 
-[C541] As a part fills, responses get smaller. Once it is full, clients wait in the order in which
+As a part fills, responses get smaller. Once it is full, clients wait in the order in which
 they first asked. Nobody waits while holding a reservation, so there is no deadlock.
 
-[C542] A client that makes no progress loses what it holds, but only if another waits for that memory.
+A client that makes no progress loses what it holds, but only if another waits for that memory.
 After each disconnection it gets twice the time, so a slow client finishes in the end.
 
-[C543] A request that arrives slowly moves to a part of its own, where it delays only its like.
+A request that arrives slowly moves to a part of its own, where it delays only its like.
 
-[C722] Memory cannot be taken back from a client on a slow link, so one part is kept for the clients
+Memory cannot be taken back from a client on a slow link, so one part is kept for the clients
 that have held little, and briefly. They wait for it beside their place in line, the lightest first.
 Nothing is known of new clients, so they come last and together get only half of that part.
 
-[C910] The pool of large buffers has no part of its own. It shares the room of the caches.
+The pool of large buffers has no part of its own. It shares the room of the caches.
 """
 
 from __future__ import annotations
@@ -106,12 +106,12 @@ def part_bytes(budget_bytes: int, purpose: Purpose) -> int:
 
 
 def cache_bytes(budget_bytes: int, used_bytes: int) -> int:
-    """Return how much caches may hold while all other purposes use ``used_bytes`` [C540]."""
+    """Return how much caches may hold while all other purposes use ``used_bytes``."""
     return max(budget_bytes - used_bytes, int(budget_bytes * LEAST_CACHE_SHARE))
 
 
 def pool_bytes(budget_bytes: int, used_bytes: int) -> int:
-    """Return the limit of the pool of buffers while other purposes use ``used_bytes`` [C910]."""
+    """Return the limit of the pool of buffers while other purposes use ``used_bytes``."""
     return min(POOL_MOST_BYTES, int(cache_bytes(budget_bytes, used_bytes) * POOL_SHARE))
 
 
@@ -121,7 +121,7 @@ def small_bytes(budget_bytes: int) -> int:
 
 
 def patience_ms(unseen_bytes: int, cuts: int) -> int:
-    """Return how long a client may keep others waiting without visible progress [C542].
+    """Return how long a client may keep others waiting without visible progress.
 
     Args:
         unseen_bytes: how much it could read unnoticed.
@@ -141,7 +141,7 @@ class Stall(NamedTuple):
 
 
 def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holder]:
-    """Choose just enough holders: those that stay connected, and then the longest stalled [C542]."""
+    """Choose just enough holders: those that stay connected, and then the longest stalled."""
     chosen = []
     for holder in sorted(stalls, key=lambda one: (stalls[one].disconnects, -stalls[one].still_ms)):
         if lacking_bytes <= 0:
@@ -152,7 +152,7 @@ def to_reclaim(stalls: Mapping[Holder, Stall], lacking_bytes: int) -> list[Holde
 
 
 class Line(Generic[Waiter]):
-    """One part of the budget, and the clients that wait for it [C541].
+    """One part of the budget, and the clients that wait for it.
 
     Attributes:
         step_bytes: a reservation of any size is granted once this much is free. So nothing is too
@@ -219,7 +219,7 @@ class Line(Generic[Waiter]):
 
 
 class Usage:
-    """What one client's responses hold, and how much they have lately held for how long [C722].
+    """What one client's responses hold, and how much they have lately held for how long.
 
     Attributes:
         is_ahead: whether its last reservation came from the part for light clients.
@@ -262,7 +262,7 @@ class Usage:
 
 
 class LightLine(Line[Waiter]):
-    """The part for light clients. Its waiters also wait for the common part [C722]."""
+    """The part for light clients. Its waiters also wait for the common part."""
 
     def ticket_for(self, rank: int | None, ticket: int, size_bytes: int) -> int:
         """Return the ticket here for a client with a ``Usage.rank``, or 0 if it may not come."""

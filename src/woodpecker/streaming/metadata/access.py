@@ -75,7 +75,7 @@ class AccessRecords:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level [C187] [C314] [C333]. Unavailable: the bucket has not noted a first
+            higher feature level. Unavailable: the bucket has not noted a first
             demand for logins [C1011]. OutcomeUnknown: it has not noted a loss of access [C1012].
         """
         before, after = await self._store(decide)

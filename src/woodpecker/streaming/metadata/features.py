@@ -121,7 +121,10 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
 
 
 async def _keep_logs_fast(records: StreamRecords) -> None:
-    """Record the number of shared logs as chosen if it exceeds the budget [C415]."""
+    """Record the number of shared logs as chosen if it exceeds the budget.
+
+    Otherwise the upgrade would slow logs that the operator has added on purpose.
+    """
     logs = [stored.record for stored in (await records.all(PCHANNELS)).values()]
     # A killed node's record still says that it is up, and a stopped one may still be an owner.
     up = {name for name, stored in (await records.all(NODES)).items() if stored.record.is_up}

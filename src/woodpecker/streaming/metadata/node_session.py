@@ -233,7 +233,7 @@ async def forget_node(records: StreamRecords, record: NodeRecord, version: str) 
 
 
 async def forget_addresses(records: StreamRecords) -> None:
-    """Remove the Kafka addresses of all forgotten nodes, which keep their broker ids [C402].
+    """Remove the Kafka addresses of all forgotten nodes, which keep their broker ids.
 
     A node that returns registers first, and then writes the brokers' record. This reads them in the
     opposite order, so it either sees the node or loses the compare-and-swap. Older versions skip

@@ -2,7 +2,7 @@
 
 A group's offsets lie in one log and its partitions in any. The node that has the offsets asks all
 leaders where their partitions end, so exactly one node reports a group, with or without consumers.
-In a large cluster it first asks the coordinator which logs have changed [C317].
+In a large cluster it first asks the coordinator which logs have changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Gathers a node's evidence for ``core/cluster/sickness.py``, and learns the verdicts [C370]."""
+"""Gathers a node's evidence for ``core/cluster/sickness.py``, and learns the verdicts."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ class Checkups:
                 self._seen, self._coordinator = None, ""
 
     async def _check_etcd(self) -> None:
-        """Notice an unreachable or full etcd, which the logs may not need for a long time [C474]."""
+        """Notice an unreachable or full etcd, which the logs may not need for a long time."""
         while True:
             await self._runtime.sleep_ms(ETCD_CHECK_MS)
             try:

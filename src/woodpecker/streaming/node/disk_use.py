@@ -63,7 +63,7 @@ class NodeDisks:
     async def _resize_aside(
         self, storage: str, space: DiskSpace, room: Room, now_ms: float
     ) -> None:
-        """Let the space that is set aside follow the logs and the free space [C785]."""
+        """Let the space that is set aside follow the logs and the free space."""
         if not room.is_short:
             if space.aside_bytes:
                 await self.disks.set_aside(storage, 0)
@@ -77,7 +77,7 @@ class NodeDisks:
                 await asyncio.shield(task)
 
     async def stop(self) -> None:
-        """Give the space that is set aside back, once all logs are closed [C785]."""
+        """Give the space that is set aside back, once all logs are closed."""
         await asyncio.gather(*self._growing)
         for storage, (_, last) in list(self._latest.items()):
             if not last.is_short or (space := await self.disks.measure(storage)) is None:
@@ -89,7 +89,7 @@ class NodeDisks:
                 await self.disks.set_aside(storage, 0)
 
     async def lend(self, storage: str, kept_bytes: int = 0) -> None:
-        """Give up the space that is set aside, down to a size, for work that frees more [C705]."""
+        """Give up the space that is set aside, down to a size, for work that frees more."""
         before = None
         for _ in range(disk_space.STILL_LOOKS):
             space = await self.disks.measure(storage)
@@ -116,7 +116,7 @@ class DiskUse:
 
     Attributes:
         space, room: the result of the last ``look``.
-        reserve_bytes: what the log needs in order to free its oldest segment [C700].
+        reserve_bytes: what the log needs in order to free its oldest segment.
         stored_bytes: what the log and its archive take of the disk.
         is_written: whether it has got messages in the last second.
         status: how the used space divides, or None in a bucket.
@@ -169,7 +169,7 @@ class DiskUse:
         self._node.users.pop(self, None)
 
     async def check_round(self) -> None:
-        """Raise NotWritten unless another round may begin [C703]."""
+        """Raise NotWritten unless another round may begin."""
         is_unmeasured = self.space is None and self.directory
         if not (self.room.is_short or is_unmeasured):
             return
@@ -186,12 +186,12 @@ class DiskUse:
         await self._node.lend(self._log.storage, space.aside_bytes)
 
     async def make_room_for_records(self) -> None:
-        """Use the space that is set aside if another program has taken all the rest [C705]."""
+        """Use the space that is set aside if another program has taken all the rest."""
         if self.space is not None and disk_space.is_exhausted(self.space):
             await self._node.lend(self._log.storage)
 
     async def to_rewrite(self, objects: Sequence[PartlyDead]) -> set[int]:
-        """Choose the objects that a short disk rewrites next, and return their tokens [C703]."""
+        """Choose the objects that a short disk rewrites next, and return their tokens."""
         await self.look(at_once=True)
         if self.space is None:
             return set()

@@ -33,7 +33,7 @@ class MemoryBudget:
     """Counts what a node holds, and wakes the clients that wait for room. Use it on one event loop.
 
     Args:
-        rounds_bytes: what the archive's rounds may reserve together, instead of their part [C434].
+        rounds_bytes: what the archive's rounds may reserve together, instead of their part.
         now_ms: a monotonic clock, by which it tells light clients from others.
 
     Attributes:
@@ -116,7 +116,7 @@ class MemoryBudget:
         """Wait in turn for memory for archiving or tidying, and hold it during the block.
 
         No size is refused. Ask for everything at once, because a block that waits for another
-        reservation of the same purpose can deadlock [C541].
+        reservation of the same purpose can deadlock.
         """
         reservation = await self.acquire(purpose, size_bytes)
         try:

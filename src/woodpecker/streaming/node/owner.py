@@ -85,7 +85,7 @@ _REASONS: dict[type[Event], str] = {
     machine.WriterEnded: "lost",
     machine.Broke: "failed",
 }
-# This member may be the only one that cannot read the log, so it lets another one try [C786].
+# This member may be the only one that cannot read the log, so it lets another one try.
 _REPLAYING = Patience(limit_ms=PATIENCE_MS, outwaits_outages=False)
 _RESTING = (State.IDLE, State.CLOSED, State.FAILED)
 
@@ -411,7 +411,7 @@ class PchannelOwner:
 
     async def _open_writer(self, term: int) -> Event:
         assert self._log is not None
-        # If another program has filled the disk, this frees the room for a new segment [C705].
+        # If another program has filled the disk, this frees the room for a new segment.
         await self._context.disks.lend_if_exhausted("")
         try:
             self._writer = await self._log.open_writer(claim=(term, self._context.incarnation))

@@ -53,7 +53,7 @@ _NOT_LOOKED_UP = Refusal(
 
 
 class Account(Struct, eq=False):
-    """One quota on writing as this node applies it, or the rate of a slowed topic [C433].
+    """One quota on writing as this node applies it, or the rate of a slowed topic.
 
     Attributes:
         names: the channels that it applies to.

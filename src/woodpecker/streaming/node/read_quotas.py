@@ -91,7 +91,7 @@ class ReadQuotas:
                 del self._rates[names]
 
     def hear(self, others: Mapping[str, Use]) -> None:
-        """Divide the rates by the combined usage of all other nodes [C312]."""
+        """Divide the rates by the combined usage of all other nodes."""
         self._others = others
         self._follow()
 

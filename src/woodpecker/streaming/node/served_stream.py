@@ -87,7 +87,7 @@ class ServedStream(ABC, Generic[Down, Up]):
         return True
 
     async def _wait_for_turn(self, kind: Kind, cost_us: int) -> None:
-        """Wait until a frame may be handled that could not start at once [C730]."""
+        """Wait until a frame may be handled that could not start at once."""
         clock = self._leader.runtime.monotonic_ms
         is_busy = clock() - self._turn_ms < BUSY_MS
         self._ahead_us = min(2 * self._ahead_us + cost_us, MOST_AHEAD_US) if is_busy else 0

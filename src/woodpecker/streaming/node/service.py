@@ -335,7 +335,7 @@ class StreamingNode:
         return record
 
     def refuse_assignments(self) -> None:
-        """Accept no further pchannels, and tell the coordinator that this node stops [C420]."""
+        """Accept no further pchannels, and tell the coordinator that this node stops."""
         self._statuses.is_stopping = True
         self._statuses.wake()
 

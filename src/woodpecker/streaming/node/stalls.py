@@ -1,4 +1,4 @@
-"""Takes memory back from clients that have stalled, while others wait for it [C542].
+"""Takes memory back from clients that have stalled, while others wait for it.
 
 Whoever holds memory for a client says how to see its progress, and how to free that memory, which
 often means disconnecting it. ``core/memory.py`` has the rules.

@@ -1,4 +1,4 @@
-"""Finds out whether this node can use the store, by writing an object of a block's size [C370]."""
+"""Finds out whether this node can use the store, by writing an object of a block's size."""
 
 from __future__ import annotations
 

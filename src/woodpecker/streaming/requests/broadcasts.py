@@ -70,7 +70,7 @@ class BroadcastList:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendBroadcast(Broadcast):
-    """-> BroadcastInfo. A broadcast with options that must not be ignored [C827].
+    """-> BroadcastInfo. A broadcast with options that must not be ignored.
 
     It is a call of its own, because older servers refuse those, but drop fields that they lack.
     """

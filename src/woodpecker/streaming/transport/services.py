@@ -93,7 +93,7 @@ class Services:
         raise not_served(kind)
 
     async def wait_for_turn(self, request: Request[Reply]) -> None:
-        """Wait until ``answer`` may be called. A request that is cancelled here is dropped [C731]."""
+        """Wait until ``answer`` may be called. A request that is cancelled here is dropped."""
         if self.scheduler is not None and (kind := _KINDS.get(type(request))):
             await self.scheduler.turn(kind, REQUEST_US)
 

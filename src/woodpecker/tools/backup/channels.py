@@ -344,7 +344,7 @@ class ChannelRestore:
         for index, one in enumerate(self._partitions):
             by_log[self._backup.holder(one)][one.vcid] = first + index
         features = (await self._records.load(FEATURES)).record
-        # Members below this level would load a large slice whole [C578].
+        # Members below this level would load a large slice whole.
         has_joins = features is not None and features.level >= JOINS
         if fold.growths and (features is None or features.level < GROWTH_CUTS):
             raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))

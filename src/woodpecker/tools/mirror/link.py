@@ -182,7 +182,7 @@ class Link:
 
 @contextmanager
 def contained(prefix: str = "") -> Iterator[None]:
-    """Turn any exception into a WoodpeckerError, for which one topic or group is left behind [C282].
+    """Turn any exception into a WoodpeckerError, for which one topic or group is left behind.
 
     A source can send what no check has foreseen, and would send it again after a restart.
     """

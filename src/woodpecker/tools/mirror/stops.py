@@ -1,4 +1,8 @@
-"""Keeps the trouble of a copier's topics, and stores the reason for each stop in its topic [C283]."""
+"""Keeps the trouble of a copier's topics, and stores the reason for each stop in its topic.
+
+There the reason outlives the copier, and other programs can show it. A copier removes it once it
+has copied something in each partition that has more, and no mark for deleted keys is left.
+"""
 
 from __future__ import annotations
 

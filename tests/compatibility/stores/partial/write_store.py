@@ -1,4 +1,4 @@
-"""Write a store with a partial archive [C565] and its backup: what later versions must open.
+"""Write a store with a partial archive and its backup: what later versions must open.
 
 python -m tests.compatibility.stores.partial.write_store COMMIT     makes COMMIT.tar.xz in this folder
 """

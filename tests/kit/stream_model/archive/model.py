@@ -269,7 +269,7 @@ class ArchiveModel(Model[State]):
         safe = self.rules.safe(leader, state, fold.next_seq)
         point = freeing.archive_trim_point(state.record, safe)
         if self.setup.trims_in_place:
-            # Retention goes on beside a partial archive [C565].
+            # Retention goes on beside a partial archive.
             low = min(self.rules.start_floor(fold), freeing.safe_low(state.record, safe))
             point = max(
                 point, retention.trim_point(state.record, cursor_lows=(), retention_low=low)

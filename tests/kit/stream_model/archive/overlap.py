@@ -1,4 +1,4 @@
-"""Several rounds of one leader are in flight at once [C430, C431, C434, C435].
+"""Several rounds of one leader are in flight at once [C430, C431].
 
 There is one channel. A round begins, ends its gathering, uploads and is recorded in four moves.
 Takeovers, checkpoints and deletion are left to ``model.py``, so the log may be trimmed at once.
@@ -159,13 +159,13 @@ class OverlapModel(Model[State]):
         fold = self._logs.fold(state.log)
         objects = sum(one.stage is not Stage.UPLOADED for one in state.rounds)
         if objects * self._settings.archive_object_bytes > self.setup.tail_bytes:
-            return "C434: the objects in flight take more memory than the tail buffers"
+            return "the objects in flight take more memory than the tail buffers"
         if VCID not in fold.vchannels:
             return None
         kept = fold.archives.of(VCID)
         copied_ms = state.written_ms[: kept.end_offset] if self.setup.has_follower else ()
         if any(state.now_ms <= at_ms + BEHIND_MS for at_ms in copied_ms):
-            return "C435: a consumer must ask the store for a message that memory has"
+            return "a consumer must ask the store for a message that memory has"
         first = next((one for one in state.rounds if not one.is_abandoned), None)
         if first is not None and first.extension.from_seq != kept.end_seq:
             return "C430: new rounds continue a part that can never be recorded"

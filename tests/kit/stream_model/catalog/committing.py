@@ -1,4 +1,4 @@
-"""Commits share their questions, while their topic is deleted and created again [C641] [C642].
+"""Commits share their questions, while their topic is deleted and created again [C641].
 
 No offset may be acknowledged for a topic that had been replaced when its commit arrived. Each
 incarnation of the topic has a number, which stands for the vcids of its partitions.

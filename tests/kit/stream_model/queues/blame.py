@@ -7,7 +7,7 @@ What must hold:
 
 - A good job is never given up [C140].
 - From every state, the good jobs can be finished and the bad ones given up, even beside a job that
-  never ends [C141].
+  never ends.
 """
 
 from __future__ import annotations

@@ -124,7 +124,7 @@ class TicksModel(Model[State]):
         clocks = {owner.clock for owner in state.owners}
         # Each batch needs a tick of its own, even if no time passes.
         if len(clocks) == 1 and state.log and state.log[-1].limit > min(clocks) + STEP + len(ticks):
-            return "C845: the clocks agree, but the limit is more than a step ahead of them"
+            return "the clocks agree, but the limit is more than a step ahead of them"
         return None
 
     # ------------------------------------------------------------------------------------ moves

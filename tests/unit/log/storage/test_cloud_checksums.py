@@ -1,4 +1,4 @@
-"""Which writes carry which checksum, and what follows a refusal [C1041, C1042]."""
+"""Which writes carry which checksum, and what follows a refusal [C1041]."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An invalid message fails alone [C1021], and ``flush`` tells if nobody has noticed [C1020]."""
+"""An invalid message fails alone, and ``flush`` tells if nobody has noticed [C1020]."""
 
 import asyncio
 from dataclasses import replace

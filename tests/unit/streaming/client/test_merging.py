@@ -1,4 +1,4 @@
-"""Calls that wait for a full window share batches, and each keeps what it was promised [C901, C902]."""
+"""Calls that wait for a full window share batches, and each keeps what it was promised [C901]."""
 
 import asyncio
 from contextlib import asynccontextmanager

@@ -1,4 +1,4 @@
-"""However clients come and go, their shares add up to no more than the rate [C720, C721]."""
+"""However clients come and go, their shares add up to no more than the rate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rule that judges a member sick [C371 to C373]."""
+"""The rule that judges a member sick."""
 
 from __future__ import annotations
 

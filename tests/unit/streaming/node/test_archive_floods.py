@@ -88,7 +88,7 @@ async def a_flood(monkeypatch, *, scale=SCALE, tail_objects=16):
         (pacing, "first_uploads", lambda **_: 1),
         (timing, "LOOKS_PER_OBJECT", 0.01),
     ],
-    ids=["C941", "with eight uploads", "with a slow start", "looking by the clock"],
+    ids=["by default", "with eight uploads", "with a slow start", "looking by the clock"],
 )
 @on_virtual_time
 async def test_a_sudden_flood_is_copied_from_memory(monkeypatch, module, name, value):
@@ -108,7 +108,7 @@ async def test_a_round_waits_for_followers_only_while_memory_has_its_messages(mo
         assert flood.figures.reread_bytes == 0
 
 
-@pytest.mark.parametrize("is_paced", [True, False], ids=["C940", "by the debt alone"])
+@pytest.mark.parametrize("is_paced", [True, False], ids=["paced", "by the debt alone"])
 @on_virtual_time
 async def test_copying_hurries_before_a_small_tail_buffer_loses_its_messages(monkeypatch, is_paced):
     if not is_paced:

@@ -239,7 +239,7 @@ async def test_a_native_transaction_across_rounds_in_flight_stays_whole(monkeypa
         assert await archived(member) == numbered(*whole)
 
 
-@pytest.mark.parametrize("is_delayed", [True, False], ids=["C435", "without the rule"])
+@pytest.mark.parametrize("is_delayed", [True, False], ids=["delayed", "without the rule"])
 @pytest.mark.parametrize("client", ["kafka", "native"])
 @on_virtual_time
 async def test_a_consumer_two_seconds_behind_reads_from_memory(monkeypatch, client, is_delayed):
@@ -284,7 +284,7 @@ async def test_objects_in_flight_take_no_more_memory_than_the_tail_buffers(monke
             await producing.put(value)
         await asyncio.sleep(ROUND_S)
         assert member.leader.archive.figures.rounds == 3
-        # They take nothing from the tail buffer, which still has its two messages [C434].
+        # They take nothing from the tail buffer, which still has its two messages.
         assert 100_000 < member.leader.tail.size_bytes <= 160_000
         for number in held:
             uploads.release(number)

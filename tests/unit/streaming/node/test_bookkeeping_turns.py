@@ -1,4 +1,4 @@
-"""The records of coordinators share a turn, and no reply precedes its write [C670]."""
+"""The records of coordinators share a turn, and no reply precedes its write."""
 
 from __future__ import annotations
 

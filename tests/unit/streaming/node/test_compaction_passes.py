@@ -1,4 +1,4 @@
-"""The marks [C570] and the pieces [C571] of a compaction, compared with a naive compaction."""
+"""The marks [C570] and the pieces of a compaction, compared with a naive compaction."""
 
 from __future__ import annotations
 

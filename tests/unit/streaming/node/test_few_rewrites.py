@@ -1,4 +1,4 @@
-"""A real leader rewrites slices only when something needs it [C930] [C932] [C933]."""
+"""A real leader rewrites slices only when something needs it."""
 
 from __future__ import annotations
 

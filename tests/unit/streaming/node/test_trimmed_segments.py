@@ -1,4 +1,4 @@
-"""Trimmed messages leave a log with one channel, which is otherwise not archived [C565]."""
+"""Trimmed messages leave a log with one channel, which is otherwise not archived."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``Channel.replica`` applies whole lists in a safe order, and lets its callers wait [C853-C856]."""
+"""``Channel.replica`` applies whole lists in a safe order, and lets its callers wait [C853-C855]."""
 
 from __future__ import annotations
 

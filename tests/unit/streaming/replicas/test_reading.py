@@ -1,4 +1,4 @@
-"""The reader of a replica under exact ticks and orders of arrival [C853-C856, C881]."""
+"""The reader of a replica under exact ticks and orders of arrival [C853-C855, C881]."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Large slices are read, checked and copied in parts [C575] to [C578]. All sizes are scaled down."""
+"""Large slices are read, checked and copied in parts. All sizes are scaled down."""
 
 from __future__ import annotations
 

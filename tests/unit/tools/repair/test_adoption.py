@@ -1,4 +1,4 @@
-"""How a service takes in the log of a restored channel [C245, C246]."""
+"""How a service takes in the log of a restored channel [C245]."""
 
 from dataclasses import replace
 

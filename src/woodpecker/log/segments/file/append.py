@@ -53,7 +53,7 @@ class Preallocation:
     """Allocates disk space ahead of the blocks, in steps that grow with the file.
 
     Attributes:
-        on_short: is called, in any thread, with the size of a segment on a short disk [C701].
+        on_short: is called, in any thread, with the size of a segment on a short disk.
     """
 
     def __init__(self, file: DataFile, threads: Threads) -> None:

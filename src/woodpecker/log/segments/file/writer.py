@@ -164,7 +164,7 @@ class FileWriter:
         disk.used(self)
 
     def _fit(self, segment_bytes: int) -> None:
-        """Ask for a roll after the next block if the segment is large for its disk [C701]."""
+        """Ask for a roll after the next block if the segment is large for its disk."""
         if self._submitted_bytes >= segment_bytes:
             self.wants_roll = True
 

@@ -3,7 +3,7 @@
 A message that waits here is locked, so no other worker can have it and its time is running. By
 default the buffer therefore holds only what the program will take within moments, and hands back
 whatever waits longer. With a fixed ``prefetch`` it extends those locks instead, for as long as the
-program shows signs of life [C92].
+program shows signs of life.
 """
 
 # ruff: noqa: SLF001  the private fields of messages are read here, for speed

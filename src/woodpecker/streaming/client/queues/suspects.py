@@ -51,7 +51,7 @@ class Suspects:
     def is_due(self, now_ms: float) -> bool:
         """Return whether a program that asks for a message may get the first suspect.
 
-        The program's other jobs get a moment to finish [C141]. If that has once been too short,
+        The program's other jobs get a moment to finish. If that has once been too short,
         later suspects do not wait again until one of them has found the program idle.
         """
         if not self.waiting or self._runs_alone(now_ms):

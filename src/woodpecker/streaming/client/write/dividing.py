@@ -1,6 +1,6 @@
 """The rule by which an invalid message fails alone, although it shared a batch with other calls.
 
-[C1021] A leader refuses a whole batch, and does not say which message is at fault. The calls without
+A leader refuses a whole batch, and does not say which message is at fault. The calls without
 a key fail if that was the reason. Otherwise the batch is halved, until the invalid call is alone.
 """
 

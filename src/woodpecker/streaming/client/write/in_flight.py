@@ -16,7 +16,7 @@ flight until it gets a response.
 - A batch whose outcome is still unknown at its deadline can stay in flight as an *orphan*, for
   which no caller waits. It keeps its number, so C1 and C2 still order it and write it at most once.
   It is sent again only when a later batch needs it out of the way, and never in a new session.
-- [C1021] If a batch of several calls is refused as invalid, its parts take its place before the hole
+- If a batch of several calls is refused as invalid, its parts take its place before the hole
   is closed. No more than ``IN_FLIGHT`` batches are ever unanswered, however many are numbered.
 - [C962] A batch that is refused for an outdated number of partitions is not in the log, and no later
   one can be written while its sequence number is unused. So the session is abandoned, and its
@@ -471,7 +471,7 @@ class InFlightWindow:
             self._broken.add(draft.txn)
 
     def put_back(self, parts: list[Draft]) -> None:
-        """Put parts of the batch that was just dropped in its place. They have its number [C1021]."""
+        """Put parts of the batch that was just dropped in its place. They have its number."""
         for part in parts:
             at = sum(draft.sequence <= part.sequence for draft in self.flying)
             self.flying.insert(at, part)

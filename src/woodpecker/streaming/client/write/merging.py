@@ -6,7 +6,7 @@ needs larger batches.
 [C901] Only drafts that were never sent are merged, in their order and as a whole. They are outside
 transactions, have close deadlines, and cannot be refused for each other's faults.
 
-[C902] A merged batch fits the leader's limits, and a consumer's frame of 4 MiB. It stays small while
+A merged batch fits the leader's limits, and a consumer's frame of 4 MiB. It stays small while
 a quota or a rate holds the producer back.
 """
 
@@ -84,7 +84,7 @@ def traits_of(items: Sequence[Item], size_bytes: int) -> Traits:
 def merged_bytes(
     *, credit_bytes: int, rate_bytes_s: int, accepted_bytes: int, least_bytes: int
 ) -> int:
-    """Return the size up to which a session's waiting calls are merged now [C902].
+    """Return the size up to which a session's waiting calls are merged now.
 
     Args:
         rate_bytes_s: the leader's limit, or 0 if it has none.

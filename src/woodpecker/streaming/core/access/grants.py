@@ -185,22 +185,22 @@ class Rules:
 
     @property
     def has_acls_or_passwords(self) -> bool:
-        """Whether the rules hold anything that older versions would ignore [C187]."""
+        """Whether the rules hold anything that older versions would ignore."""
         return bool(self.acls) or any(user.passwords for user in self.users.values())
 
     @property
     def has_read_quotas(self) -> bool:
-        """Whether a quota limits reading, which older versions would ignore and drop [C314]."""
+        """Whether a quota limits reading, which older versions would ignore and drop."""
         return any(quota.read_bytes_s for quota in self.quotas.values())
 
     @property
     def has_limits_on_modes(self) -> bool:
-        """Whether a quota limits the modes, which older versions would ignore and drop [C314]."""
+        """Whether a quota limits the modes, which older versions would ignore and drop."""
         return any(quota.modes is not None for quota in self.quotas.values())
 
     @property
     def has_groups_or_issuers(self) -> bool:
-        """Whether the rules name a group, or a user of a named issuer [C333].
+        """Whether the rules name a group, or a user of a named issuer.
 
         Older versions would ignore a group's DENY, and give such a user to their only issuer.
         """

@@ -76,7 +76,7 @@ def share(bytes_s: int, others: Use) -> int:
 
 
 def read_share(bytes_s: int, others: Use) -> int:
-    """Return how fast a member may serve readers under a quota of so much [C312]."""
+    """Return how fast a member may serve readers under a quota of so much."""
     return _share(bytes_s, others.readers, others.readers_waiting, others.read_bytes_s)
 
 
@@ -125,7 +125,7 @@ def spare_bytes(quota: Quota, bucket: Bucket, others: Use, kept_bytes: int, now_
 
 
 def read_room(bucket: Bucket, rate: int, now_ms: float) -> int:
-    """Return the size of the next turn of reading, or 0 while earlier ones are not paid [C310]."""
+    """Return the size of the next turn of reading, or 0 while earlier ones are not paid."""
     saved_bytes = rate * READ_BURST_MS / 1000 - bucket.left(rate, now_ms)
     return 0 if saved_bytes < 0 else int(saved_bytes + rate * TURN_MS / 1000) + 1
 

@@ -1,10 +1,10 @@
 """Divides one rate of writing equally among the clients that want more of it than there is.
 
-[C720] While a rate is exceeded, it pays for the batches of all its clients side by side, at the same
+While a rate is exceeded, it pays for the batches of all its clients side by side, at the same
 speed for each. A batch may be written once its client owes no more than a small advance. A client
 that writes less than an equal share owes little, and so does not wait for the others.
 
-[C721] Nobody gains by connecting again or by being many. A new client has no credit, the debt of one
+Nobody gains by connecting again or by being many. A new client has no credit, the debt of one
 that has left is still paid off, and each advance shrinks with the number of debtors. So n clients
 together get at most ``ADVANCE_MS * (1 + ln n)`` ahead of the rate.
 

@@ -10,9 +10,9 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
   are all later tombstones, because it may hold a value that they delete.
 - [C327] A tombstone stays until every subscription and queue has passed it. Sinks and replicas have
   subscriptions. The record that removes tombstones says where the last of them ended.
-- [C1030] The archive's last message stays even if it is a tombstone. Some Kafka clients read until
+- The archive's last message stays even if it is a tombstone. Some Kafka clients read until
   they have seen the offset below the high watermark, because Kafka never compacts its last segment.
-- [C571] A large slice is rewritten in *pieces*, which are slices of the usual size. One record
+- A large slice is rewritten in *pieces*, which are slices of the usual size. One record
   replaces it with all of them, after the last has been written.
 """
 
@@ -82,7 +82,7 @@ def may_drop_tombstone(
         clean_to: the channel was clean below this offset when this compaction began.
         has_expired: what ``tombstones_expired`` says of its slice.
         follows_unreadable: whether an earlier batch of the channel cannot be unpacked.
-        is_last: whether the archive has no later message [C1030].
+        is_last: whether the archive has no later message.
     """
     return offset < clean_to and has_expired and not follows_unreadable and not is_last
 
@@ -182,7 +182,7 @@ def weight_of(content_bytes: int, messages: int) -> int:
 
 
 def piece_weight(of: Slice, slice_bytes: int) -> int:
-    """Return the weight at which a piece is full. All pieces must fit into one record [C571]."""
+    """Return the weight at which a piece is full. All pieces must fit into one record."""
     weight = weight_of(of.content_bytes, of.messages)
     size_bytes = max(of.size_bytes, of.content_bytes)
     # An ordinary slice may exceed its limit a little, which is no reason to rewrite it.

@@ -1,16 +1,16 @@
 """Which slices of a channel are joined, which are merged, and which stay as they are.
 
-[C560] From feature level 9 on, slices of at least a block are *joined*: their blocks are copied
+From feature level 9 on, slices of at least a block are *joined*: their blocks are copied
 unchanged behind a new index. A slice that is half full, by size or by time, is *settled*, and is
 never joined again. Compacted channels are only merged.
 
-[C561] Each channel has a goal of its own, between half full and full, so channels that fill at the
+Each channel has a goal of its own, between half full and full, so channels that fill at the
 same rate become due at different times.
 
-[C930] A join writes every byte again, so one that is due is made only if something needs it. A log
+A join writes every byte again, so one that is due is made only if something needs it. A log
 with more than ``archive_unjoined_slices`` joins its oldest slices until it is back at that number.
 
-[C931] A log with fewer slices joins those that would then get a storage class, and those whose rows
+A log with fewer slices joins those that would then get a storage class, and those whose rows
 have added as many bytes to its checkpoints as the join would write.
 """
 
@@ -44,12 +44,12 @@ _GOLDEN_RATIO = 0.6180339887
 
 
 def goal_of(vcid: int) -> float:
-    """Return a number from 0.5 to 1. Those of consecutive channels are spread evenly [C561]."""
+    """Return a number from 0.5 to 1. Those of consecutive channels are spread evenly."""
     return 0.5 + vcid * _GOLDEN_RATIO % 1 / 2
 
 
 def is_joined(fold: Fold, vcid: int, settings: StreamSettings) -> bool:
-    """Return whether a channel's larger slices are joined [C560]."""
+    """Return whether a channel's larger slices are joined."""
     return (
         fold.features >= JOINS
         and not fold.policies.of(vcid).compact
@@ -73,12 +73,12 @@ def will_be_settled(fold: Fold, vcid: int, old: Sequence[Slice], settings: Strea
 
 
 def excess_slices(fold: Fold, settings: StreamSettings) -> int:
-    """Return how many slices joins should remove from a log, which may be less than 0 [C930]."""
+    """Return how many slices joins should remove from a log, which may be less than 0."""
     return fold.archives.count_slices() - settings.archive_unjoined_slices
 
 
 def awaits_class(fold: Fold, vcid: int, cold_storages: Collection[int]) -> bool:
-    """Return whether a channel's slices get a storage class once they are joined [C931]."""
+    """Return whether a channel's slices get a storage class once they are joined."""
     if not cold_storages:
         return False
     age_s, _ = limits_of(fold, vcid)
@@ -86,13 +86,13 @@ def awaits_class(fold: Fold, vcid: int, cold_storages: Collection[int]) -> bool:
 
 
 def costly_from(group: Sequence[Slice], settings: StreamSettings) -> int:
-    """Return the tick from which the rows of these slices have cost more than their join [C931]."""
+    """Return the tick from which the rows of these slices have cost more than their join."""
     blocks = sum(map(weight_of, group)) / len(group) / settings.archive_block_bytes
     return group[len(group) // 2].last_tick + int(max(blocks, 1) * cheap_for_us(settings))
 
 
 def cheap_for_us(settings: StreamSettings) -> int:
-    """Return the age below which no slice is joined for the sake of checkpoints [C931]."""
+    """Return the age below which no slice is joined for the sake of checkpoints."""
     return CHECKPOINTS_A_BLOCK * settings.checkpoint_age_ms * 1000
 
 

@@ -1,13 +1,13 @@
 """How slices are laid out: which are merged, which share an object, and which objects are rewritten.
 
-[C932] Slices below a block do not share an object with many bytes of larger ones. Their merge would
+Slices below a block do not share an object with many bytes of larger ones. Their merge would
 leave dead bytes in it, for which all the others would have to move.
 
-[C933] In an object that is half dead, a slice near a start that moves waits four intervals before it
+In an object that is half dead, a slice near a start that moves waits four intervals before it
 is moved, because it will probably be removed by then. Nothing waits on a short disk, beyond the time
 for which dead bytes may stay, or if half of the whole archive would be dead.
 
-[C950] Channels with the same size limit share an object only if they reach that limit at a similar
+Channels with the same size limit share an object only if they reach that limit at a similar
 speed. Otherwise, the slow ones would keep the expired slices of the fast ones in the store.
 """
 
@@ -45,7 +45,7 @@ LONGEST_LIFE_US = 3_600_000_000
 class Fate(Enum):
     """What happens to slices. Those that wait may become due once newer ones have arrived.
 
-    Those that are kept will not be merged, and are joined only if the log needs that [C930].
+    Those that are kept will not be merged, and are joined only if the log needs that.
     """
 
     SETTLED = auto()
@@ -150,7 +150,7 @@ def is_worth_rewriting(
 def waiting_objects(
     fold: Fold, due: Iterable[tuple[ArchiveObject, int]], now_us: int, settings: StreamSettings
 ) -> set[int]:
-    """Return the tokens of the objects that may wait for their slices to be removed [C933].
+    """Return the tokens of the objects that may wait for their slices to be removed.
 
     Args:
         due: the objects that are worth rewriting, each with the tick since which it has been.
@@ -173,7 +173,7 @@ def waiting_objects(
 
 
 def may_go_soon(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
-    """Return whether a slice is near the start of a channel that has a limit or is trimmed [C933]."""
+    """Return whether a slice is near the start of a channel that has a limit or is trimmed."""
     slices, offsets = fold.archives.of(vcid).slices, fold.offsets.get(vcid)
     if not slices or offsets is None:
         return False
@@ -196,7 +196,7 @@ def stays(fold: Fold, vcid: int, one: Slice, settings: StreamSettings) -> bool:
 
 
 def apart_by_size(sizes: Sequence[int], settings: StreamSettings) -> list[list[int]]:
-    """Divide new slices among one or two objects, and return their numbers [C932]."""
+    """Divide new slices among one or two objects, and return their numbers."""
     large = [at for at, size in enumerate(sizes) if size >= settings.archive_block_bytes]
     if len(large) == len(sizes) or sum(sizes[at] for at in large) < settings.archive_apart_bytes:
         return [list(range(len(sizes)))]
@@ -211,7 +211,7 @@ def sharing_objects(
     Args:
         sizes: by vcid, the bytes to be written.
         apart_bytes: channels with the same retention get their own object if they have this much.
-        small: the channels with less than a block, whose slices will be merged [C932].
+        small: the channels with less than a block, whose slices will be merged.
     """
     alike: dict[object, list[int]] = {}
     for vcid in sorted(sizes):
@@ -229,7 +229,7 @@ def sharing_objects(
 def _apart_by_life(
     fold: Fold, vcids: list[int], sizes: Mapping[int, int], apart_bytes: int
 ) -> list[list[int]]:
-    """Divide channels with the same limits into groups of at least ``apart_bytes`` [C950]."""
+    """Divide channels with the same limits into groups of at least ``apart_bytes``."""
     age_s, limit_bytes = limits_of(fold, vcids[0])
     if limit_bytes is None:
         return [vcids]

@@ -1,10 +1,10 @@
 """How much of a node's time and memory the work on its archives gets.
 
-[C432] Each kind of work is paced by its *debt*, the bytes that wait for it. With little debt it is
+Each kind of work is paced by its *debt*, the bytes that wait for it. With little debt it is
 hardly felt. With more it gets more time, and copying comes first, because a log cannot be trimmed
 until it is copied. ``slowing.py`` says what happens if that is not enough.
 
-[C940] Copying also gets more time when what is due is about to leave the tail buffer, because
+Copying also gets more time when what is due is about to leave the tail buffer, because
 reading it from the store would cost more than all the rest of a round.
 """
 
@@ -33,7 +33,7 @@ STREAM_BYTES = 40 << 20  # what a streamed object holds in reads and in parts of
 # One request to a bucket moves an object in about half a second, unless it waits for the link.
 QUICK_UPLOAD_MS, SLOW_UPLOAD_MS = 1_500.0, 5_000.0
 # Each log that rounds read from the store has a window of requests in flight. On a store that is at
-# its limit, every write would wait behind all of them [C434].
+# its limit, every write would wait behind all of them.
 MOST_FETCHING_LOGS = 2
 
 
@@ -43,7 +43,7 @@ class Work(Enum):
     COPYING = auto()
     MERGING = auto()
     COMPACTING = auto()
-    JOINING_OLD = auto()  # never has a debt, so its share stays gentle [C564]
+    JOINING_OLD = auto()  # never has a debt, so its share stays gentle
 
 
 # The debts, in objects, between which the share rises, and the share that it reaches. A pass of
@@ -73,10 +73,10 @@ def allowance(
     work: Work, debts: Mapping[Work, int], settings: StreamSettings, *, has_producers: bool,
     left_ms: float = math.inf,
 ) -> Allowance:  # fmt: skip
-    """Return what a kind of work gets, given the debts of all of a node's logs in bytes [C432].
+    """Return what a kind of work gets, given the debts of all of a node's logs in bytes.
 
     Args:
-        left_ms: the time until the first messages that are due will leave a tail buffer [C940].
+        left_ms: the time until the first messages that are due will leave a tail buffer.
     """
     share = _share(work, debts, settings, left_ms)
     if work is not Work.COPYING:
@@ -97,7 +97,7 @@ def _share(
 
 
 def time_left_ms(evictions_ms: Iterable[float], now_ms: float) -> float:
-    """Return the time until the first of these evictions that hurrying may still forestall [C940].
+    """Return the time until the first of these evictions that hurrying may still forestall.
 
     They are estimates, so one that should just have happened still counts.
     """
@@ -115,7 +115,7 @@ def step_after(allowed: Allowance, queued_ms: float) -> float:
 
 
 def most_uploads(settings: StreamSettings) -> int:
-    """Return how many full objects the rounds of a node may hold in memory at once [C434].
+    """Return how many full objects the rounds of a node may hold in memory at once.
 
     Whoever sets a small tail buffer wants a small process, so that bounds them too.
     """
@@ -136,7 +136,7 @@ def most_streams(settings: StreamSettings) -> int:
 
 
 def first_uploads(*, has_backlog: bool) -> int:
-    """Return how many objects a log's rounds may upload at once before one has been timed [C941].
+    """Return how many objects a log's rounds may upload at once before one has been timed.
 
     New messages become due only as fast as the log took them. A backlog is due all at once, and
     the link may be slow.
@@ -148,7 +148,7 @@ def uploads_after(uploads: int, took_ms: float, *, is_local: bool) -> int:
     """Return how many objects a log's rounds may upload at once, after one has taken this long.
 
     On a full link or a local disk, more would only delay each other and the log's own writes.
-    Otherwise the number must grow before a sudden flood has filled the tail buffer [C941].
+    Otherwise the number must grow before a sudden flood has filled the tail buffer.
     """
     if took_ms > SLOW_UPLOAD_MS:
         return max(uploads // 2, 1)

@@ -4,7 +4,7 @@
 all of that time has passed. Messages that are older than the retention age wait for their slice to
 expire instead, or retention would cause constant rewriting.
 
-[C565] A log that is not archived frees only whole segments. If its channel's start stays within one
+A log that is not archived frees only whole segments. If its channel's start stays within one
 for long, the rest of that segment is copied into a *partial* archive, so that the segment can go.
 Later messages stay in the log.
 """
@@ -37,7 +37,7 @@ def patience_ms(vcid: int, settings: StreamSettings, *, is_inherited: bool) -> f
 
 
 def segment_patience_ms(settings: StreamSettings, *, is_inherited: bool) -> float:
-    """Return how long a segment may keep removed messages before its rest is copied [C565].
+    """Return how long a segment may keep removed messages before its rest is copied.
 
     By default that is longer than a segment is open, so a start that keeps pace with the producers
     causes no copying. It also leaves time for a purge of the copy, and for moving its neighbours.

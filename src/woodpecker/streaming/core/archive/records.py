@@ -123,7 +123,7 @@ class Extension(Struct, frozen=True, array_like=True):
         end_seq: everything that is delivered below this seq has been copied or left out.
         end_offset: the channel's next offset at ``end_seq``.
         low: reading the log from here yields, whole, everything delivered from ``end_seq`` on.
-        is_partial: later messages are to stay in the log [C565].
+        is_partial: later messages are to stay in the log.
     """
 
     vcid: int

@@ -72,12 +72,12 @@ def is_archived(fold: Fold) -> bool:
 
 
 def has_archive(fold: Fold) -> bool:
-    """Return whether a log may have slices, if only those of a trimmed segment [C565]."""
+    """Return whether a log may have slices, if only those of a trimmed segment."""
     return bool(fold.archives) or is_archived(fold)
 
 
 def may_have_objects(fold: Fold) -> bool:
-    """Return whether a round may have written objects, even if none was ever recorded [C565]."""
+    """Return whether a round may have written objects, even if none was ever recorded."""
     return has_archive(fold) or (
         fold.features >= PARTIAL_ARCHIVES
         and any(one.trim_before for one in fold.vchannels.values())

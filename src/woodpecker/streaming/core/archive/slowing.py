@@ -1,6 +1,6 @@
 """When producers are slowed because their log is written faster than it is copied, and which ones.
 
-[C433] A log gets a limit once its debt has been large, and has not shrunk, for a minute. The limit
+A log gets a limit once its debt has been large, and has not shrunk, for a minute. The limit
 falls gradually to just below the speed of copying, and rises again as the debt is paid. Only the
 heaviest topics are held to it.
 
@@ -15,7 +15,7 @@ The *debt* is what is due for copying. ``step`` moves a log between these states
 The size of the debt never matters beyond that, so an old backlog only has to shrink. What waits for
 an open transaction is not due, and so is no debt.
 
-[C564] Merging takes the place of copying in this rule while it leaves very many fresh slices undone,
+Merging takes the place of copying in this rule while it leaves very many fresh slices undone,
 and more with every pass. Neither old slices nor compaction slow anybody.
 """
 
@@ -82,12 +82,12 @@ class Slowing:
 
 
 def is_merging_behind(before: int, overdue: int) -> bool:
-    """Decide from the due slices that the last two passes of merging had no time for [C564]."""
+    """Decide from the due slices that the last two passes of merging had no time for."""
     return MOST_OVERDUE_SLICES < before < overdue
 
 
 def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
-    """Return the next state [C433]."""
+    """Return the next state."""
     if seen.stuck_ms >= STUCK_MS or not settings.slow_producers:
         return Slowing()
     written = _average(state.written_bytes_s, seen.written_bytes, seen.passed_ms)

@@ -6,7 +6,7 @@ No client can see any of that, because it belongs to vcids that no channel has y
 - [C245] The coordinator stores the topic's record as CREATING, and only then marks the log as
   adopted. From then on it or its successor finishes the topic, with all partitions. A log is
   deleted only once it is marked as abandoned, and its topic is then never finished.
-- [C246] The partitions have consecutive vcids in that log, whose checkpoint already lists them.
+- The partitions have consecutive vcids in that log, whose checkpoint already lists them.
 
 Every change below is safe to repeat, as a compare-and-swap with an unknown outcome requires [L6].
 """
@@ -84,7 +84,7 @@ def is_from_backup(record: VchannelRecord) -> bool:
 
 
 def partitions_of(topic: VchannelRecord) -> list[VchannelRecord]:
-    """Return the records for the partitions above 0 of a restored topic [C246]."""
+    """Return the records for the partitions above 0 of a restored topic."""
     attributes = mode_attributes(topic.attributes)
     attributes += partition_attributes(topic.attributes, is_added=False)
     return [

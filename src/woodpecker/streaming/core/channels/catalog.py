@@ -62,7 +62,7 @@ def is_complete(own: CatalogVersion, latest: int, wanted: CatalogVersion) -> boo
 
 
 def has_same_partitions(copied: tuple[int, int], stored: tuple[int, int]) -> bool:
-    """Whether a whole copy of any age has a topic's partitions, so that they need no reads [C642].
+    """Whether a whole copy of any age has a topic's partitions, so that they need no reads.
 
     Both arguments are the vcid of partition 0, which is never reused, and the number of partitions.
     """

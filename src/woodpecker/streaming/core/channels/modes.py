@@ -1,11 +1,11 @@
 """A mode for each channel, which it gets by being placed on logs that are *pinned* to that mode.
 
-- [C290] The mode is the topic setting ``woodpecker.mode``. It counts only with the mark of an active
+- The mode is the topic setting ``woodpecker.mode``. It counts only with the mark of an active
   setting, which a coordinator adds when it creates the channel, from feature level 6 on. No later
   request adds, changes or removes it.
 - [C291] A partition is only placed on a log whose pin equals its channel's mode, or on an unpinned
   log if the channel has none. The child of a split has the pin of its parent.
-- [C292] Pinned logs are numbered in a range for each mode, outside the counter of pchannels. So
+- Pinned logs are numbered in a range for each mode, outside the counter of pchannels. So
   they never hold groups or transactional ids, and a log that an interrupted coordinator has left
   behind has the mode that its successor expects under that name.
 """
@@ -55,7 +55,7 @@ def asked_mode(attributes: Attributes) -> str:
 
 
 def with_mark(given: Attributes) -> Attributes:
-    """Return the attributes of a new channel, with the mark if they name a mode [C290].
+    """Return the attributes of a new channel, with the mark if they name a mode.
 
     Raises: Refused (INVALID).
     """
@@ -75,7 +75,7 @@ def mode_attributes(of_topic: Attributes) -> Attributes:
 
 
 def check_same_mode(before: Attributes, after: Attributes) -> None:
-    """Refuse a change of the setting [C290]. A value that never took effect may be removed.
+    """Refuse a change of the setting. A value that never took effect may be removed.
 
     Raises: Refused (INVALID).
     """
@@ -86,7 +86,7 @@ def check_same_mode(before: Attributes, after: Attributes) -> None:
 
 
 def pinned_names(mode: str) -> Iterator[str]:
-    """Yield the names for the pchannels that are created for a mode, in order [C292]."""
+    """Yield the names for the pchannels that are created for a mode, in order."""
     first = FIRST_PINNED[Kind(mode)]
     return (f"p{number}" for number in range(first, first + MOST_PINNED))
 

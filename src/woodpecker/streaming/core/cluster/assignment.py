@@ -203,7 +203,7 @@ def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act
     if owner.status is not None and owner.status.term > record.term:
         return Reread()
     if owner.is_stopping and (owner.status is None or owner.status.term < record.term):
-        # It would refuse this term [C420].
+        # It would refuse this term.
         return _assign_anew(record, view, avoid=(record.owner.node,), whom=A_FIT_NODE)
     return None
 

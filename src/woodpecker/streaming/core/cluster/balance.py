@@ -19,7 +19,7 @@ NO_ZONES: Mapping[str, str] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelLoad:
-    """Of a pchannel, or the sum of several. ``bytes_s`` includes the load of requests [C661]."""
+    """Of a pchannel, or the sum of several. ``bytes_s`` includes the load of requests."""
 
     bytes_s: float = 0.0
     memory_bytes: int = 0

@@ -1,4 +1,4 @@
-"""Adds to the traffic of a process's logs what their clients cost without sending or reading [C733].
+"""Adds to the traffic of a process's logs what their clients cost without sending or reading.
 
 The planner can only move logs, so each cost is given to the partitions that it would follow.
 """
@@ -45,7 +45,7 @@ class ClientLoad:
 
     @property
     def has_many_new_clients(self) -> bool:
-        """Whether so many clients are connecting that a move should wait for them [C736]."""
+        """Whether so many clients are connecting that a move should wait for them."""
         return self.connection_us >= MANY_NEW_US
 
 

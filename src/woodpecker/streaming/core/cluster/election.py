@@ -61,7 +61,7 @@ def abdicated(record: CoordinatorRecord) -> CoordinatorRecord:
 
 
 def is_uncontested(heard: int, nodes: int) -> bool:
-    """Return whether so many nodes report to a coordinator that it would learn of a successor [C473]."""
+    """Return whether so many nodes report to a coordinator that it would learn of a successor."""
     return 2 * heard > nodes
 
 

@@ -128,7 +128,7 @@ class Fleet:
         return NodeHealth.GONE if is_asked else NodeHealth.UNSURE
 
     def fit(self, now_ms: float, level: int) -> dict[str, NodeRecord]:
-        """Return the nodes that may be given new pchannels at the feature level ``level`` [C372]."""
+        """Return the nodes that may be given new pchannels at the feature level ``level``."""
         eligible = self.eligible(now_ms, level)
         return {name: record for name, record in eligible.items() if not self.sickness(name)}
 

@@ -1,4 +1,4 @@
-"""The pure rules for when a node that is gone is forgotten [C400], and when it may return [C401].
+"""The pure rules for when a node that is gone is forgotten, and when it may return [C401].
 
 A member without a journal holds nothing, so nobody needs to wait for it. A journal may hold
 acknowledged messages, so its member stays in sight for a day. Only the node's record is ever

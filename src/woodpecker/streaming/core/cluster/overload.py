@@ -1,4 +1,8 @@
-"""Tells from the counts of a process's scheduler whether it is full, and with what [C683]."""
+"""Tells from the counts of a process's scheduler whether it is full, and with what.
+
+A process is full if, on average, some turn was waiting, and the waits were long. Both are needed,
+because one slow turn or many short waits also occur in a process that keeps up.
+"""
 
 from __future__ import annotations
 

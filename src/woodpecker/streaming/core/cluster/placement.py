@@ -21,7 +21,7 @@ def logs_in_use(
     count: int,
     busy: Collection[str],
 ) -> list[str]:
-    """Choose ``wanted`` logs with room, all busy ones, and more if ``count`` needs them [C293].
+    """Choose ``wanted`` logs with room, all busy ones, and more if ``count`` needs them.
 
     Each process gets one before any gets a second. Its oldest comes first, so the choice is stable.
 

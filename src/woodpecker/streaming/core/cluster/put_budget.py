@@ -1,4 +1,4 @@
-"""The pure rules by which the logs of a cluster that has shrunk share its PUTs [C404].
+"""The pure rules by which the logs of a cluster that has shrunk share its PUTs.
 
 Logs are never merged, so such a cluster has more busy logs than it needs. Its budget is as large as
 the bound on splits, so a cluster at its largest size is never slowed. The rules only delay blocks:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from woodpecker.streaming.core.access.quotas import Use, together
 
-# [C316] Totals that have not changed are repeated this often, so that nodes keep trusting them.
+# Totals that have not changed are repeated this often, so that nodes keep trusting them.
 RESEND_MS = 5_000.0
 
 

@@ -2,9 +2,9 @@
 
 A split is permanent and a busy log costs requests, so whole logs are moved first, and small
 differences are left alone. Each kind of step is tried within a zone first, because consumers are
-assigned the partitions of their own zone. The load is what each slot receives and serves [C315],
-and the time of its requests [C661]. A log's groups and transactional ids are one more slot, which
-has no partitions and stays in the log when that is split [C663].
+assigned the partitions of their own zone. The load is what each slot receives and serves,
+and the time of its requests. A log's groups and transactional ids are one more slot, which
+has no partitions and stays in the log when that is split.
 """
 
 from __future__ import annotations
@@ -111,7 +111,8 @@ def plan(
 ) -> list[RebalanceStep]:
     """Return the steps that even out the load of ``nodes``. The logs of other nodes stay put.
 
-    If ``is_bounded``, splits stop at two shared logs of each mode for each node [C412].
+    If ``is_bounded``, splits stop at two shared logs of each mode for each node, because every
+    busy log costs requests and logs are never merged.
     """
     shared = Counter(log.mode for log in logs.values() if not log.is_own)
     bound = LOGS_PER_PROCESS * len(nodes) if is_bounded else math.inf
@@ -122,12 +123,12 @@ def plan(
         logs = {name: replace(log, rates={}) for name, log in logs.items()}
     used = {name: log for name, log in logs.items() if log.is_used}
     draft = _Draft(used, nodes, zones, most_splits, room)
-    # Every change lowers the sum of the squared loads, so this ends [C414].
+    # Every change lowers the sum of the squared loads, so this ends.
     while draft.improve():
         pass
     steps = [step for name, log in used.items() for step in _steps(name, log, draft.parts[name])]
     empty = {name: log.node for name, log in logs.items() if name not in used}
-    # As soon as its groups count, such a log would leave a busy node again [C663].
+    # As soon as its groups count, such a log would leave a busy node again.
     has_groups = any(COORDINATION in logs[name].rates for name in empty)
     return steps + _spread_empty(empty, draft.counts(), zones, draft.busy() if has_groups else ())
 

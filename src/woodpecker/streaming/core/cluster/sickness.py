@@ -1,4 +1,4 @@
-"""The pure rule by which the coordinator judges a member sick [C371], and well again [C373].
+"""The pure rule by which the coordinator judges a member sick, and well again.
 
 A member is sick if it cannot do its work in time while another member can. Its work is to write to
 the store and to reach the other members. Only probes count as evidence, because a log that stalls

@@ -1,11 +1,11 @@
-"""Decides when the coordinator moves logs [C410] and splits them [C411] by itself.
+"""Decides when the coordinator moves logs and splits them by itself.
 
 Every move pauses producers and every split is permanent, so an imbalance must last. It is timed for
 each process, because bursts that hit the processes in turn are no imbalance. A *share* is the load
 of a process divided by the average. Times are on the coordinator's monotonic clock.
 
 The clients of a moved log reconnect, which is work for its new process, and hides its load for a
-while. So a new process gets its logs gradually [C734], and busy ones do not pass logs around [C735].
+while. So a new process gets its logs gradually, and busy ones do not pass logs around.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def with_load(
 
 
 def waits_for_clients(watch: Watch, crowded_ms: float, now_ms: float) -> bool:
-    """Return whether plans wait for the clients that reconnect after a member's return [C736].
+    """Return whether plans wait for the clients that reconnect after a member's return.
 
     Args:
         crowded_ms: when a process last had many new clients.
@@ -135,7 +135,7 @@ def steps_for(
 ) -> tuple[list[RebalanceStep], str]:
     """Return the steps that an occasion justifies, and the reason for them.
 
-    A process that is ``full``, because its clients wait, takes part only to give logs away [C735].
+    A process that is ``full``, because its clients wait, takes part only to give logs away.
     """
     before = _shares_after((), logs, occasion.nodes)
     nodes = [node for node in occasion.nodes if node not in full or before[node] >= 1]

@@ -1,6 +1,6 @@
 """The load of a log's slots and coordinators: how a leader reports it, and its average.
 
-A *load* is in bytes a second. Requests add the bytes that would take as much CPU time [C661]. That
+A *load* is in bytes a second. Requests add the bytes that would take as much CPU time. That
 time is estimated from counts, so it depends neither on the machine nor on how busy it is.
 """
 
@@ -72,7 +72,7 @@ def load_of(bytes_s: float, request_us: float) -> float:
 
 
 def counted_part(request_us: float) -> float:
-    """Return the part of each request's time that counts, given that of the whole cluster [C662].
+    """Return the part of each request's time that counts, given that of the whole cluster.
 
     A few heartbeats must not cause a split. The part grows gradually, so that no plan depends on
     which side of a threshold the cluster is on.

@@ -51,7 +51,7 @@ class SetShareSettings(Struct, frozen=True, kw_only=True):
 
 
 class CreateShareGroup(Struct, frozen=True, kw_only=True):
-    """Makes the name that of a share group, so that no consumer group can have it [C94]."""
+    """Makes the name that of a share group, so that no consumer group can have it."""
 
     group: str
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-# This attribute of a topic holds the reason for which it is no longer copied [C283].
+# This attribute of a topic holds the reason for which it is no longer copied.
 STOPPED = "woodpecker.mirror.stopped"
 BEGUN = 1
 FIRST_TIME_MS = 10**12

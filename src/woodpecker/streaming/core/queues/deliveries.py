@@ -68,7 +68,7 @@ class Deliveries:
         silent: the workers that let a lock expire, and until when they are passed over.
         reserved: the workers that hold a suspect, and until when they get nothing else, or 0.
         drain_until_ms: until then suspects wait for a worker that holds nothing. It is ``NEVER``
-            before ``expire`` has started that wait, and 0 when the wait is over [C141].
+            before ``expire`` has started that wait, and 0 when the wait is over.
         due_ms: ``expire`` has nothing to do before this time.
     """
 
@@ -112,7 +112,7 @@ class Deliveries:
 
     @property
     def unfinished(self) -> int:
-        """The number of messages that count towards the limit [C86]."""
+        """The number of messages that count towards the limit."""
         return sum(_UNFINISHED(self))
 
     @property
@@ -183,7 +183,7 @@ class Deliveries:
         self.silent.pop(worker, None)
 
     def detach(self, worker: int, return_by_ms: int = 0) -> None:
-        """Remove a worker. What it holds comes back, and that delivery is counted [C87].
+        """Remove a worker. What it holds comes back, and that delivery is counted.
 
         Args:
             return_by_ms: nothing is given up before this time, because the worker may reconnect.
@@ -229,7 +229,7 @@ class Deliveries:
         return False
 
     def may_take(self, worker: int, *, is_alone: bool) -> bool:
-        """Return whether a worker with credit may get a message now [C87, C141].
+        """Return whether a worker with credit may get a message now.
 
         While suspects wait, a worker must take one before it gets anything else. Under a steady
         load no worker would otherwise ever hold nothing.
@@ -275,7 +275,7 @@ class Deliveries:
         return replace(lock, is_alone=True, blame=blame)
 
     def end_of_wait(self, now_ms: int) -> int:
-        """Return until when a suspect may hold up other messages [C141]."""
+        """Return until when a suspect may hold up other messages."""
         return now_ms + rules.alone_wait_ms(self.settings.ack_wait_ms)
 
     def holds(self, worker: int, first: int, end: int) -> bool:
@@ -411,7 +411,7 @@ class Deliveries:
         )
 
     def _end_waits_for_suspects(self, now_ms: int) -> int:
-        """Stop holding up messages whose time is over, and return when to look again [C141]."""
+        """Stop holding up messages whose time is over, and return when to look again."""
         if not self.alone:
             self.drain_until_ms = NEVER
         elif self.drain_until_ms == NEVER:

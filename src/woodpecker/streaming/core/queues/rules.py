@@ -2,15 +2,15 @@
 
 - [C84] Locks are kept only in memory. A new leader waits ``RECLAIM_MS`` for workers to reclaim what
   they hold, and then delivers everything else again.
-- [C86] The limit is on the number of unfinished messages, not on their distance from the oldest,
+- The limit is on the number of unfinished messages, not on their distance from the oldest,
   so a hung worker blocks only its own.
-- [C87] A message that its worker leaves unanswered returns with that delivery counted. If that
+- A message that its worker leaves unanswered returns with that delivery counted. If that
   happens again or near the limit, it is a *suspect*, and goes to a worker that holds nothing else.
   A worker whose lock expired may be hung, and would use up the message's deliveries. It is passed
   over until it is heard from or another lock time has gone by, unless no other worker is active.
 - [C140] A message is given up only for its own failures: a nack, a rejection, or a loss that
   ``Blame`` attributes to it. If its last delivery is lost in any other way, that one is repeated.
-- [C141] A suspect holds up other messages for ``ALONE_WAIT_MS`` while it waits for a worker, and as
+- A suspect holds up other messages for ``ALONE_WAIT_MS`` while it waits for a worker, and as
   long again while it runs. Only in its last delivery does it keep its worker until it ends.
 """
 
@@ -109,7 +109,7 @@ class Lock(Struct, frozen=True, gc=False):
 
 
 def room_for(own: int, on_node: int) -> int:
-    """Return how many more messages a queue may take in, given its own and the node's [C86]."""
+    """Return how many more messages a queue may take in, given its own and the node's."""
     return max(0, min(QUEUE_UNFINISHED - own, NODE_UNFINISHED - on_node), LEAST_UNFINISHED - own)
 
 
@@ -129,7 +129,7 @@ def delivery_count(deliveries: int, max_deliveries: int) -> int:
 
 
 def goes_alone(deliveries: int, max_deliveries: int) -> bool:
-    """Return whether a message that its worker left unanswered becomes a suspect [C87]."""
+    """Return whether a message that its worker left unanswered becomes a suspect."""
     return deliveries >= ALONE_AFTER or is_exhausted(deliveries + 1, max_deliveries)
 
 

@@ -8,7 +8,7 @@
   channel that has grown, batches go in the order of their ticks, and then of their partitions'
   numbers, and all that lies before the cuts of a growth goes first [C963]. A stopped partition does not count. This order depends only on what is stored, so it is
   the same in every replica. Only messages with different keys may overtake each other.
-- [C856] A partition that waits is not read, so its credit bounds what piles up for it.
+- A partition that waits is not read, so its credit bounds what piles up for it.
 - [C881] A message is applied only after the coordinator was asked for added partitions, by a request
   that was sent after it had been written.
 """

@@ -3,7 +3,7 @@
 - [C21] Each attach raises the generation, and a commit with an older one is refused. From feature
   level 5 on, a subscription that is deleted and created again does not reuse a generation.
 - [C22] The log must be kept from the ``low`` of ``done`` on.
-- [C114] A commit that passes no entry of any channel is not written to the log. Its record would
+- A commit that passes no entry of any channel is not written to the log. Its record would
   move the end of the log and cause the next such commit, so the log would never be idle.
 - The filter never changes. Otherwise the acknowledged ranges would cover undelivered messages.
 
@@ -104,7 +104,7 @@ def committed(
 
 
 def is_idle_move(before: CursorRecord, after: CursorRecord, idle_from: int) -> bool:
-    """Return whether a commit moves only beyond ``idle_from``, where all channels end [C114]."""
+    """Return whether a commit moves only beyond ``idle_from``, where all channels end."""
     return before.generation == after.generation and before.done.seq >= idle_from
 
 

@@ -33,7 +33,7 @@ class Archive(Struct, frozen=True, array_like=True):
         clean_offset: everything below this offset has been compacted.
         content_bytes: the sum over its slices.
         tombstones_end: the seq and index after the last tombstone that was removed [C327].
-        is_partial: later messages are to stay in the log [C565].
+        is_partial: later messages are to stay in the log.
     """
 
     end_seq: int = 0

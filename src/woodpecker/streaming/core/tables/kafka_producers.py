@@ -175,7 +175,7 @@ class KafkaProducerTable(Table[int, bytes]):
         return limits.session_forget_us
 
     def sweep(self, tick: int, limits: TableLimits, open_txns: OpenTxnTable) -> None:
-        """Evict some of the sessions that a new one would evict, and release their memory [C732]."""
+        """Evict some of the sessions that a new one would evict, and release their memory."""
         for _ in range(SWEPT_AT_ONCE):
             if (key := self._idlest(tick - self.kept_us(limits), open_txns)) is None:
                 break

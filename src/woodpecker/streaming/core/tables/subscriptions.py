@@ -7,7 +7,7 @@ store. The first leader at level 5 copies them into this table.
   a leader that owned the log after the request arrived.
 - [C111] The table is valid only after a record has said that the copy is complete. Until then each
   leader copies all cursors again, and afterwards none reads them.
-- [C112] A change to a cursor is confirmed only if, after it was written, the leader still owned the
+- A change to a cursor is confirmed only if, after it was written, the leader still owned the
   log and the log was still below level 5. So the copy contains every confirmed change.
 - [C113] The cursors are deleted only when the copy would survive the loss of a buffer disk.
 """

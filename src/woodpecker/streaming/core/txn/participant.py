@@ -107,7 +107,7 @@ def holds_all(fold: Fold, pchannel: str, participants: Iterable[Participant]) ->
 
 
 def spans_logs(fold: Fold, pchannel: str, transactional_id: str) -> bool:
-    """Return whether a transaction that writes to this log also needs another one [C660]."""
+    """Return whether a transaction that writes to this log also needs another one."""
     row = fold.transactional_ids.get(transactional_id)
     return row is None or not holds_all(fold, pchannel, row.participants)
 

@@ -1,11 +1,11 @@
 """How many bytes a leader lets one Produce stream have unanswered.
 
-[C900] Every stream has the usual credit. That cannot fill the window of a log in a bucket, so the
+Every stream has the usual credit. That cannot fill the window of a log in a bucket, so the
 streams that use theirs share what the log's queue can hold, which grows with that window. They leave
 a part of the queue to lighter producers, give way to whatever else is queued, and get no more than
 the log writes in less than a second.
 
-[C903] The usual credit is smaller if the queue is, because one stream would otherwise fill it so far
+The usual credit is smaller if the queue is, because one stream would otherwise fill it so far
 that all producers of the log are slowed or refused.
 """
 
@@ -20,7 +20,7 @@ LEAST_BYTES = 4 << 20  # a full block
 
 
 def usual_credit(most_bytes: int, *, queue_bytes: int) -> int:
-    """Return the credit with which a stream begins, and below which it never falls [C903]."""
+    """Return the credit with which a stream begins, and below which it never falls."""
     return min(most_bytes, max(LEAST_BYTES, int(queue_bytes * (1 - SPARED_SHARE))))
 
 

@@ -3,16 +3,16 @@
 The fold keeps every session that may still retry, so only admission can bound them. It may look at
 the member's memory, because the fold of every version accepts any number of recent sessions [C10].
 
-[C691] A log has the room that the member's other logs leave in its part of the memory, and at least
+A log has the room that the member's other logs leave in its part of the memory, and at least
 an equal share of that part. If that is less than it holds, as after a failover, its room falls only
 as its sessions end, so that its small topics continue.
 
-[C692] A topic may start a session while it holds less than four times the room that is still free.
+A topic may start a session while it holds less than four times the room that is still free.
 So the topic that holds the most waits first, and always leaves room for the others.
 
-[C693] A new session evicts old ones. So one is always admitted if old ones are overdue.
+A new session evicts old ones. So one is always admitted if old ones are overdue.
 
-[C732] Without new sessions, the leader writes ``Limit`` records for that purpose.
+Without new sessions, the leader writes ``Limit`` records for that purpose.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LEAST_SWEPT = 1_000  # Fewer sessions are not worth a write to an idle log.
 def room_of_log(
     part_bytes: int, *, held: int, held_by_others: int, logs: int, before: int | None
 ) -> int:
-    """Return how many sessions a log may hold from now on [C691].
+    """Return how many sessions a log may hold from now on.
 
     Args:
         logs: how many of the member's logs have sessions, including this one.
@@ -52,7 +52,7 @@ def room_of(fold: Fold, memory_room: int) -> int:
 
 
 def needs_sweep(fold: Fold, tick: int) -> bool:
-    """Return whether the leader should write a record to evict overdue sessions [C732]."""
+    """Return whether the leader should write a record to evict overdue sessions."""
     table = fold.kafka_sessions
     if len(table) < LEAST_SWEPT or fold.features < SESSION_SWEEPS:
         return False

@@ -15,10 +15,10 @@ and grants of anonymous producers are never stored, so they need rules:
   wrong times for weeks.
 - [C48] A message's age is measured by the earlier of the tick clock and the wall clock, because
   ticks that are ahead would expire messages early.
-- [C845] After a crash, a term begins at the stored limit, and so has a *lead* over the wall clock.
+- After a crash, a term begins at the stored limit, and so has a *lead* over the wall clock.
   A limit reaches one step beyond the clock without that lead. So the next crash leaves a lead of at
   most one step again, and the ticks of different logs stay comparable.
-- [C846] The tick clock runs a fifth slower until the lead is gone.
+- The tick clock runs a fifth slower until the lead is gone.
 - [C882] When partitions are added, keys move between logs. So the coordinator first gives these logs
   the highest of their leads, up to one step. Leads shrink at the same rate, so they then stay equal.
 """
@@ -56,7 +56,7 @@ class TickClock:
 
     @classmethod
     def of_term(cls, first_tick: int, *, monotonic_us: int, wall_us: int) -> TickClock:
-        """Return the clock of a term that begins now [C846].
+        """Return the clock of a term that begins now.
 
         No crash explains a very large lead. Either clock may then be the wrong one, so such a lead
         is left to slewing.
@@ -73,7 +73,7 @@ class TickClock:
         return at_us - self.lead_us + self._lead_at(monotonic_us) if self.lead_us else at_us
 
     def reach_us(self, monotonic_us: int, step_us: int) -> int:
-        """Return how far beyond the clock's reading a new limit may lie [C845]."""
+        """Return how far beyond the clock's reading a new limit may lie."""
         if not self.lead_us:
             return step_us
         excess_us = self._lead_at(monotonic_us) - step_us

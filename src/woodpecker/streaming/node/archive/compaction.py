@@ -45,7 +45,7 @@ class Damaged(Exception):
 
 @dataclass(slots=True)
 class Cleaned:
-    """What the second pass made of one slice, or of one piece of a large slice [C571].
+    """What the second pass made of one slice, or of one piece of a large slice.
 
     Attributes:
         writer: the remaining messages, or None if the slice stays as it is.

@@ -132,7 +132,7 @@ class _Pending:
 
     Attributes:
         slices: for each old slice its successors, and whether each gets a new time.
-        pieces: the same for a slice that is not finished. They are never recorded [C571].
+        pieces: the same for a slice that is not finished. They are never recorded.
         tombstones_ends: for each old slice, where the last tombstone that it loses ends.
     """
 

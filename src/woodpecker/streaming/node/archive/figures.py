@@ -42,7 +42,7 @@ class ArchiveFigures:
         rounds: the number of rounds that have gathered their messages and are not recorded yet.
         copied_bytes: the messages that this leader's recorded rounds have read.
         reread_bytes: what its rounds have read from the store, because memory no longer had it.
-        merged_bytes, is_merging_behind: what it has merged, and whether that is too little [C564].
+        merged_bytes, is_merging_behind: what it has merged, and whether that is too little.
         unsettled_slices, old_slices: those that await a merge or join, and the backlog of old ones.
         slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
         slowed_by_disk: whether they wait for free space instead.

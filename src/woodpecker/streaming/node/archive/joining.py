@@ -69,7 +69,7 @@ class Join:
         Args:
             parts: they describe the messages in all those blocks.
             head: what a purge has left of a block. The next trim makes it purge this slice again,
-                so the slice gets no storage class, which would bill each copy for a month [C706].
+                so the slice gets no storage class, which would bill each copy for a month.
         """
         store, kind = self._store, Copy.BULK if len(self._old) == 1 else Copy.JOIN
         rows = [row for row, _ in head] + [row for _, some in sources for row in some]

@@ -199,7 +199,7 @@ class MergePlanner:
         return jobs
 
     async def _joins(self, merges: dict[int, list[Job]]) -> list[Job]:
-        """Return the joins that the log needs, the oldest first [C930].
+        """Return the joins that the log needs, the oldest first.
 
         In the order of time, the slices that share an object leave it at about the same time.
         """
@@ -239,14 +239,14 @@ class MergePlanner:
         return _Search(vcid, known, archive.slices, at, runs, merges, fold.policies.of(vcid))
 
     def _may_need_join(self, vcid: int, known: _Progress, first: Slice) -> bool:
-        """Return False if no join from this slice on is needed, without planning any [C931]."""
+        """Return False if no join from this slice on is needed, without planning any."""
         if self._excess > 0 or joining.awaits_class(self._fold, vcid, self._cold_storages):
             return True
         earliest = first.first_tick + joining.cheap_for_us(self._leader.settings)
         return self._leader.sequencer.age_clock_us >= max(earliest, known.costly_tick)
 
     def _needed_from(self, vcid: int, old: Sequence[Slice]) -> int:
-        """Return the tick from which a log that has few slices needs this join [C931]."""
+        """Return the tick from which a log that has few slices needs this join."""
         if joining.awaits_class(self._fold, vcid, self._cold_storages):
             return 0
         return joining.costly_from(old, self._leader.settings)

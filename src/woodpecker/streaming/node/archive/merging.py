@@ -104,7 +104,7 @@ class Merger:
             raise refusal
 
     async def _join_old(self) -> None:
-        """Work on the backlog, one object at a time in the whole node [C564]."""
+        """Work on the backlog, one object at a time in the whole node."""
         planner, runtime, budget = self._planner, self._leader.runtime, self._budget
         if not planner.backlog:
             return
@@ -182,7 +182,7 @@ class Merger:
                 yield from in_portions(list(alike), self._built_bytes)
 
     async def _has_room(self, jobs: Sequence[Job]) -> bool:
-        """Return False if these jobs free nothing, and the disk is too full for that [C701]."""
+        """Return False if these jobs free nothing, and the disk is too full for that."""
         size_bytes, room = sum(job.size_bytes for job in jobs), self._leader.disk.room
         if not jobs[0].is_join:
             return not (jobs[0].is_merge and room.is_tight)

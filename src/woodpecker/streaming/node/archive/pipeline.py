@@ -181,7 +181,7 @@ class Pipeline:
         self._on_recorded()
 
     async def _wait_for_followers(self, one: Round) -> None:
-        """Delay the record while consumers may still find its messages in memory [C435].
+        """Delay the record while consumers may still find its messages in memory.
 
         In a flood they leave sooner, and waiting longer would use up the rounds that may be in flight.
         """

@@ -72,7 +72,7 @@ class Portions:
             self._take_due(leader.runtime.monotonic_ms())
 
     def advance_by_space(self, step_bytes: int) -> None:
-        """Make so much due that less than a step of the log is left uncopied [C701]."""
+        """Make so much due that less than a step of the log is left uncopied."""
         leader, figures = self._leader, self._leader.archive.figures
         new_bytes = leader.written_bytes - self._noted_bytes
         young_bytes = new_bytes + sum(one.size_bytes for one in self._young)

@@ -1,4 +1,4 @@
-"""Finds what a log with one channel must archive, so that its removed messages can go [C565]."""
+"""Finds what a log with one channel must archive, so that its removed messages can go."""
 
 from __future__ import annotations
 

@@ -248,7 +248,7 @@ class Handout(Struct, frozen=True):
         part: holds the messages. It may be None for a worker that is sent the whole record batch.
         deliveries: 1 for their first delivery.
         cost_bytes: what they take of the worker's credit. It goes by the chunk's average size.
-        is_suspect: whether it is one message that may have caused its workers' failures [C87].
+        is_suspect: whether it is one message that may have caused its workers' failures.
     """
 
     chunk: Chunk

@@ -17,6 +17,6 @@ class Leading(Serving, Protocol):
 
 @dataclass(slots=True)
 class QueueLoad:
-    """Counts the unfinished messages that all queues of a node have taken in [C86]."""
+    """Counts the unfinished messages that all queues of a node have taken in."""
 
     unfinished: int = 0

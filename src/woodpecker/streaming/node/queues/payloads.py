@@ -1,7 +1,7 @@
 """Keeps in memory the messages that a queue is about to deliver, and reads them when it must.
 
 A chunk is dropped as soon as none of its messages waits for a worker. One that comes back is read
-again [C86], by a task of its own, so that a slow read of the archive holds up no new message.
+again, by a task of its own, so that a slow read of the archive holds up no new message.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ class Queue:
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
         memory = around.budget.memory
-        self.usage = memory.new_usage()  # the queue and all its workers count as one client [C722]
+        self.usage = memory.new_usage()  # the queue and all its workers count as one client
         self._memory = RoundMemory(memory, lambda: f"queue {name}", self.wake, usage=self.usage)
         self._small_bytes = memory.small_bytes
         self._listening = leader.listeners.join(self)
@@ -128,7 +128,7 @@ class Queue:
 
     @property
     def room(self) -> int:
-        """How many more unfinished messages the limits allow [C86]."""
+        """How many more unfinished messages the limits allow."""
         own = self.state.unfinished
         return rules.room_for(own, self._around.load.unfinished - self._counted + own)
 
@@ -493,7 +493,7 @@ class Queue:
         end = self._stable_end()
         if not (state.ready.rows or state.alone.rows or state.next_unread < end):
             return
-        # [C313] Messages wait for a quota before they are locked, so that no lock runs out.
+        # Messages wait for a quota before they are locked, so that no lock runs out.
         rates = self._leader.read_rates(self.vcid)
         most_bytes = self._quota.room(rates)
         if not most_bytes and self._workers[next(iter(state.credit))].paid is None:
@@ -604,7 +604,7 @@ class AttachedWorker:
 
     @property
     def is_reserved(self) -> bool:
-        """Whether it holds a suspect, and must get nothing else for now [C141]."""
+        """Whether it holds a suspect, and must get nothing else for now."""
         return bool(self.queue.state.reserved.get(self.number))
 
     def gets_whole(self, chunk: Chunk) -> bool:
@@ -698,7 +698,7 @@ class AttachedWorker:
         return queue.state.reclaim(self.number, checked, queue.now_ms(), queue.room)
 
     def detach(self) -> None:
-        """Leave the queue. What it still holds comes back, and that delivery counts [C87]."""
+        """Leave the queue. What it still holds comes back, and that delivery counts."""
         if self.ended is None:
             self.queue.remove(self, invalid("this worker has left its queue").refusal)
 
@@ -721,7 +721,7 @@ def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost eac
 
     Args:
         end: nothing from this offset on may be delivered yet.
-        room: how many more messages may be taken in [C86].
+        room: how many more messages may be taken in.
         most_bytes: what the quotas allow. The last handout may exceed it.
         reserve: must agree before native workers get more than ``small_bytes`` together. Kafka's
             connections reserve for themselves.

@@ -6,7 +6,7 @@ from woodpecker.streaming.node.memory import Reservation
 
 
 class RoundMemory(Reservation):
-    """Only a round's first handout waits in line. Further ones take what is spare [C541]."""
+    """Only a round's first handout waits in line. Further ones take what is spare."""
 
     def extend(self, size_bytes: int, more_bytes: int) -> bool:
         """Return whether a round of this size may grow. If not, ``on_turn`` starts the next one."""

@@ -364,7 +364,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     def _feed(self, seat: _Seat, *, has_turn: bool = False) -> None:
         """Give the queue the worker's credit, unless the outbox or the process is full.
 
-        Only new jobs wait for a turn, so no lock expires behind the server's own queue [C730].
+        Only new jobs wait for a turn, so no lock expires behind the server's own queue.
         """
         if seat.credit_timer is not None:
             seat.stop_timer()

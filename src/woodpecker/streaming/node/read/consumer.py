@@ -12,7 +12,7 @@ other channels [C31]. Otherwise a client that resumes from there would miss mess
 and skips aborted batches. The node does this, so that clients of every version are correct.
 
 A quota on reading pauses a consumer in the same way. It counts the messages that a filter leaves
-out too, because reading them costs as much [C310].
+out too, because reading them costs as much.
 
 So does a lack of memory, which ``consumer_memory.py`` explains, and a lack of time in the scheduler.
 """

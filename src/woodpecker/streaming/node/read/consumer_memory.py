@@ -1,7 +1,7 @@
 """Decides when a native consumer may take messages in, and when it must let go of them.
 
 A consumer reserves before it reads, and until the outbox has its messages. If it must pause while
-others need that memory, it is *parked*: it drops what it has read, and reads that again later [C542].
+others need that memory, it is *parked*: it drops what it has read, and reads that again later.
 """
 
 from __future__ import annotations

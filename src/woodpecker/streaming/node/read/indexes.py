@@ -1,6 +1,6 @@
 """Keeps the indexes of large slices for readers.
 
-[C577] The decoded index of a gigabyte takes more than a megabyte. Each reader therefore keeps only
+The decoded index of a gigabyte takes more than a megabyte. Each reader therefore keeps only
 the rows that it needs next, and all share a bounded cache of indexes in their stored form.
 """
 

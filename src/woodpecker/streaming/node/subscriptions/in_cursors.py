@@ -93,7 +93,7 @@ class SubscriptionsInCursors:
         return self._leader.sequencer.fold.features < SUBSCRIPTIONS_IN_LOG
 
     async def _confirm(self) -> None:
-        """Raise Refused if a migration may have read the cursors before this request did [C112]."""
+        """Raise Refused if a migration may have read the cursors before this request did."""
         try:
             await self._leader.prove()
         except Refused as error:

@@ -16,7 +16,7 @@ async def check_level(leader: PchannelLeader) -> None:
 
 
 def hurry(leader: PchannelLeader) -> None:
-    """Send what a transaction across logs has just written at once, if the log allows it [C660]."""
+    """Send what a transaction across logs has just written at once, if the log allows it."""
     if leader.sequencer.may_hurry():
         leader.sequencer.hurry()
         leader.counts.add(Counter.KAFKA_TXN_HURRIED)

@@ -1,4 +1,4 @@
-"""Watches the disk of a leader's directory, and has space freed early while it is short [C701]."""
+"""Watches the disk of a leader's directory, and has space freed early while it is short."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class DiskWatch:
         self._hurry()
 
     def _refuse_if_full(self) -> None:
-        """Refuse messages, but no records, while the disk has no usable space [C702]."""
+        """Refuse messages, but no records, while the disk has no usable space."""
         disk, sequencer = self._leader.disk, self._leader.sequencer
         if not (disk.room.is_full and disk.space):
             sequencer.no_room = ""

@@ -87,7 +87,7 @@ class Freeing:
         return min(fold.low, unneeded)
 
     def _is_hurried(self) -> bool:
-        """Return whether the disk is short, and a step of it waits to be sealed or freed [C701]."""
+        """Return whether the disk is short, and a step of it waits to be sealed or freed."""
         disk = self._leader.disk
         if not disk.room.is_short:
             return False

@@ -62,7 +62,7 @@ from woodpecker.streaming.node.write.columns import (
 from woodpecker.streaming.node.write.frame_memory import FrameReservation
 from woodpecker.streaming.ports import Stream
 
-# The usual limit for one stream's unanswered requests [C900], and that for its unsent responses.
+# The usual limit for one stream's unanswered requests, and that for its unsent responses.
 CREDIT_BYTES = 16 << 20
 LATER_MS = 100
 # A batch takes about this long on the event loop, and a microsecond more for so many bytes.
@@ -227,7 +227,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         self._is_queued = False
 
     def _stand_in(self) -> None:
-        """Keep its transactions from expiring because of the scheduler's queue [C730]."""
+        """Keep its transactions from expiring because of the scheduler's queue."""
         self._keep_all_alive()
         later = asyncio.get_running_loop().call_later
         self._standing_in = later(STAND_IN_S, self._stand_in) if self._is_queued else None
@@ -267,7 +267,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         return answer
 
     def _review_credit(self) -> None:
-        """Tell the client if its credit has changed [C900]."""
+        """Tell the client if its credit has changed."""
         leader = self._leader
         credit_bytes = leader.credits.review(
             self._client, self._unanswered_bytes, self._usual_bytes,

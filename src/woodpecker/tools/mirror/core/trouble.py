@@ -1,6 +1,6 @@
 """Decides when a problem stops a topic, and when the topic is tried again.
 
-[C282] A broker that is starting or lagging can deny a topic, or report an end that is too low. So a
+A broker that is starting or lagging can deny a topic, or report an end that is too low. So a
 problem only pauses its topic, until a later look finds the same kind of problem again.
 """
 
