@@ -35,7 +35,7 @@ from woodpecker.testing.kafka import KafkaBroker
 
 WAIT_S = 60
 API_OF = {api.request: api for api in APIS.values()}
-# These versions of Kafka 2.8 are not advertised, or for DeleteTopics only from a feature level on.
+# These versions of Kafka 2.8 are not advertised, but for those of DeleteTopics.
 PINNED = {
     api.name: [
         one

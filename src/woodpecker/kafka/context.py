@@ -27,7 +27,6 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
-from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.memory import MemoryBudget
@@ -98,10 +97,6 @@ class Administration(Protocol):
         """Return by vcid the size of each partition that this member leads."""
 
 
-async def _newest_level() -> int:
-    return LEVEL
-
-
 async def _no_wait(_leaders: Iterable[str]) -> bool:
     return False
 
@@ -110,8 +105,6 @@ async def _no_wait(_leaders: Iterable[str]) -> bool:
 class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and the settings.
 
-    ``feature_level`` returns the store's level, which may be a moment old, and never raises.
-    ``has_newest_level`` returns whether that is known to be the highest level of this version.
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
     ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``wait_for_leaders`` waits for missing leaders right after the start, and returns whether it did.
@@ -134,8 +127,6 @@ class RequestContext:
     queues: Queues | None = None
     administration: Administration | None = None
     settings: BrokerSettings = DEFAULTS
-    feature_level: Callable[[], Awaitable[int]] = _newest_level
-    has_newest_level: Callable[[], bool] = lambda: False
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
     wait_for_leaders: Callable[[Iterable[str]], Awaitable[bool]] = _no_wait

@@ -137,7 +137,7 @@ def answer_at_once(context: RequestContext, request: Request) -> object:
     if (handle := _AT_ONCE.get(kind)) is not None:
         return None if context.session.changes.tasks else handle(context, request.body)
     is_versions = request.body is None or kind is session_api.ApiVersionsRequest
-    return versions_offered(request) if is_versions and context.has_newest_level() else None
+    return versions_offered(request) if is_versions else None
 
 
 async def answer(context: RequestContext, request: Request) -> object:
@@ -148,7 +148,7 @@ async def answer(context: RequestContext, request: Request) -> object:
     """
     kind = type(request.body)
     if request.body is None or kind is session_api.ApiVersionsRequest:
-        return versions_offered(request, await context.feature_level())
+        return versions_offered(request)
     changes = context.session.changes
     may_free = (changes.tasks or kind in CHANGED_BY) and await changes.admit(request.body)
     if isinstance(request.body, session_api.SaslHandshakeRequest):

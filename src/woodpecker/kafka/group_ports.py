@@ -20,11 +20,8 @@ class ShareLog(Protocol):
     def share_groups(self) -> Mapping[str, ShareGroup]:
         """The share groups as written so far."""
 
-    async def allow_shares(self) -> None:
-        """Return when the log accepts their records. Raises: KafkaRefusal."""
-
     async def record_shares(self, records: Sequence[ShareRecord]) -> None:
-        """Store changes after ``allow_shares``. They are applied before anything is awaited."""
+        """Store changes. They are applied before anything is awaited."""
 
     def check_ownership(self) -> None:
         """Make a leader that was replaced find that out soon."""

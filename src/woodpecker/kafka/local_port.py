@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
@@ -16,7 +15,6 @@ from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.streaming.member import Member
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 
 HOST = "127.0.0.1"
@@ -86,10 +84,7 @@ class LocalPort:
         )
         brokers.start()
         self._parts.push_async_callback(brokers.close)
-        level = KnownLevel(records, env.runtime)
-        await level.load()
-        context = start_backend(self._parts, member, env, records, brokers, self.settings)
-        self.context = replace(context, feature_level=level.get, has_newest_level=level.is_newest)
+        self.context = start_backend(self._parts, member, env, records, brokers, self.settings)
         await self._server.serve(self.context)
 
     async def until_served(self) -> None:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from woodpecker import Client
-from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress, RequestContext
@@ -16,13 +15,10 @@ from woodpecker.kafka.ports import Partitions
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
     from woodpecker.kafka.group_ports import Groups
-
-AGAIN_MS = 300
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,13 +55,6 @@ async def broker(
     """Serve Kafka's clients on a member. ``client`` must be on the same machine."""
     runtime = store.environment.runtime
     records = StreamRecords(store.environment.catalog.store, runtime)
-    level = KnownLevel(records, runtime)
-    while True:
-        try:
-            await level.load()
-            break
-        except (Unavailable, OutcomeUnknown):
-            await runtime.sleep_ms(AGAIN_MS)
     async with client, AsyncExitStack() as parts:
         env = client._env
         context: RequestContext = start_backend(
@@ -73,9 +62,7 @@ async def broker(
         )
         server = KafkaServer(runtime)
         parts.push_async_callback(server.close)
-        await server.serve(
-            replace(context, feature_level=level.get, has_newest_level=level.is_newest)
-        )
+        await server.serve(context)
         yield Side(
             member=member, server=server, partitions=context.partitions, groups=context.groups
         )

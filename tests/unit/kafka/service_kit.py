@@ -22,7 +22,6 @@ from woodpecker.streaming.codec.kafka_records import Record, head_with, pack, re
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import VirtualRuntime
 
@@ -161,9 +160,7 @@ class Service:
         self.records = StreamRecords(store.environment.catalog.store, self.runtime)
         self.node, env = service._member.node, native._env
         self._coordinator = service._member.coordinator
-        context = start_backend(parts, service._member, env, self.records, self)
-        level = KnownLevel(self.records, self.runtime)
-        self.context = replace(context, feature_level=level.get, has_newest_level=level.is_newest)
+        self.context = start_backend(parts, service._member, env, self.records, self)
         self.server = KafkaServer(self.runtime)
         parts.push_async_callback(self.server.close)
 

@@ -10,8 +10,6 @@ from tests.unit.kafka.test_fetch import delete_records
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.api.configs import APPEND, SUBTRACT, TOPIC
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import ChangeConfigsRequest, ChangedResource, SettingChange
 from woodpecker.streaming.coordinator.changing import Changes
@@ -99,11 +97,6 @@ async def test_a_null_policy_is_not_taken_for_an_empty_one():
     async with a_service() as service:
         answer = await service.connect().create("t", {"cleanup.policy": None})
         assert answer.error_code == Error.INVALID_CONFIG
-
-
-def test_an_empty_policy_waits_for_the_upgrade():
-    with pytest.raises(KafkaRefusal, match="needs feature level 7"):
-        topic_settings.check({"cleanup.policy": " "}, level=6)
 
 
 async def store_as_the_release_did(service):

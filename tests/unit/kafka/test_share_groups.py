@@ -19,12 +19,9 @@ from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.groups import share as share_groups
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
 RESET, LOCK = "share.auto.offset.reset", "share.record.lock.duration.ms"
@@ -278,18 +275,6 @@ async def test_changing_a_share_group_needs_a_grant_for_its_name_or_manage(grant
         service.context.authorizer.follow(rules)
         lee = connect("lee")
         assert await changes() == [Error.NONE] * 4
-
-
-@on_virtual_time
-async def test_share_groups_need_feature_level_4(caplog):
-    async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.change(FEATURES, lambda _: Features(level=3))
-        async with service_on(store) as service:
-            client = service.connect()
-            assert (await Sharer(client).send()).error_code == Error.UNSUPPORTED_VERSION
-            assert "cluster upgrade" in (await configure(client, EARLIEST)).error_message
-            assert "share groups need feature level 4" in caplog.text
 
 
 @on_virtual_time

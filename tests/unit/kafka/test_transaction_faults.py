@@ -1,4 +1,4 @@
-"""Kafka's transactions under faults: dead and replaced members, full disks, restores, old levels."""
+"""Kafka's transactions under faults: dead and replaced members, full disks, restores."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from tests.unit.kafka.txn_kit import (
     HEAD,
     ID,
     Cluster,
-    Producer,
     a_cluster,
     a_producer,
     name_at,
@@ -22,13 +21,10 @@ from woodpecker.kafka.wire import groups_api, transactions_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.groups import records as groups
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.testing.virtual import VirtualLoop, on_virtual_time
@@ -404,31 +400,6 @@ async def test_a_coordinator_whose_log_has_lost_its_end_issues_new_producer_ids(
     async with cluster:
         assert await producer.add("a") is Error.INVALID_PRODUCER_ID_MAPPING
         assert (await a_producer(cluster)).id != producer.id
-
-
-@on_virtual_time
-async def test_below_level_3_transactions_are_refused_with_advice(caplog):
-    cluster = Cluster()
-    site = cluster.site()
-    records = StreamRecords(site.store, site.runtime)
-    await records.change(FEATURES, lambda _: Features(level=2))
-    async with cluster:
-        producer, find = Producer(cluster), groups_api.FindCoordinatorRequest(key=ID, key_type=1)
-        answer = await cluster.brokers["n1"].connect().ask(find)
-        assert answer.error_code == Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        assert "woodpecker cluster upgrade" in answer.error_message
-        assert "woodpecker cluster upgrade" in caplog.text
-        assert await producer.init() is Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        assert not (await cluster.fold("p0")).transactional_ids
-        await raise_level(records)
-        await cluster.runtime.sleep_ms(2_000)
-        assert not await producer.init()
-        # The partition's log learns of the level from the marker alone.
-        assert not await producer.add("b")
-        assert not await producer.end()
-        await producer.write(b"1", 1)
-        assert not await producer.end()
-        assert await state_of(cluster) == ([b"1"], [b"1"], 1)
 
 
 @on_virtual_time

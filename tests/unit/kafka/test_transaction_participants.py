@@ -11,19 +11,15 @@ from tests.unit.kafka.test_transaction_faults import replace_unnoticed
 from tests.unit.kafka.test_transaction_writes import commit, in_one_log, write
 from tests.unit.kafka.txn_kit import GROUP, ID, a_cluster, a_producer
 
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import MirrorSource
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import closed_number
 from woodpecker.streaming.core.write.admission import READ_ONLY
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.txn.participant import abort_hanging
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.testing.virtual import on_virtual_time
@@ -226,20 +222,3 @@ async def test_an_abort_that_comes_too_late_fails_and_spares_the_next_transactio
         assert await abort_in_a(broker.connect(), producer.id, 0) == Error.INVALID_TXN_STATE
         assert not await producer.end()
         assert await cluster.committed("a") == [b"1", b"2"]
-
-
-@on_virtual_time
-async def test_a_log_below_level_3_takes_no_part_in_a_transaction_and_says_why():
-    site, advice = (cluster := a_cluster()).site(), "woodpecker cluster upgrade"
-    await StreamRecords(site.store, site.runtime).change(FEATURES, lambda _: Features(level=2))
-    async with cluster:
-        coordinator, partition = (cluster.brokers[name] for name in ("n0", "n1"))
-        with pytest.raises(KafkaRefusal, match=advice):
-            await coordinator.context.transactions.init_producer(Holder(ID), 1_000)
-        answers = await partition.context.transactions.verify(Holder(ID, 7, 0), [("a", 0)])
-        assert [advice in one.message for one in answers.values()] == [True]
-        markers = requests.WriteTxnMarkers(
-            pchannel="p1", producer=7, number=1, is_commit=True, vcids=[*answers]
-        )
-        with pytest.raises(Refused, match=advice):
-            await partition.node.transactions.answer(markers)

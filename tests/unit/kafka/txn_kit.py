@@ -25,7 +25,6 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.kafka_records import CONTROL, TRANSACTIONAL, read_head, unpack
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.member import Roles
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.servers.members import SimulatedMember
@@ -90,8 +89,7 @@ class Broker:
         records, settings = StreamRecords(self.site.store, runtime), BrokerSettings(first_wait_ms=0)
         context = start_backend(self._parts, self.member, env, records, self.cluster, settings)
         # A member that is cut off keeps its clients, so that tests can ask a stale leader.
-        context = replace(context, has_stepped_aside=lambda: False)
-        self.context = replace(context, feature_level=KnownLevel(records, runtime).get)
+        self.context = replace(context, has_stepped_aside=lambda: False)
         self.server = KafkaServer(runtime)
         self._parts.push_async_callback(self.server.close)
         await self.server.serve(self.context)

@@ -10,7 +10,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar, cast
 
@@ -25,7 +25,6 @@ from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member, Roles
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.settings import StreamSettings
@@ -173,9 +172,8 @@ class SimulatedCluster:
         context = start_backend(
             AsyncExitStack(), member, env, records, brokers, BrokerSettings(auto_create=False)
         )
-        level, kafka = KnownLevel(records, runtime), KafkaServer(runtime)
-        await level.load()
-        await kafka.serve(replace(context, feature_level=level.get))
+        kafka = KafkaServer(runtime)
+        await kafka.serve(context)
         return RunningMember(
             name=name,
             address=address,

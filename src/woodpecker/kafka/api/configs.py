@@ -164,7 +164,7 @@ async def _configure(
         raise _unsupported(context, resource.resource_type)
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
-    check(changes, topic.settings, level=await context.feature_level())
+    check(changes, topic.settings)
     # Tools send the stored values back unchanged.
     if changes.get(MIN_IN_SYNC) != topic.settings.get(MIN_IN_SYNC):
         check_copies(context, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))

@@ -43,16 +43,11 @@ from woodpecker.kafka.wire.consumer_groups_api import (
 )
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
 from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedTopic, Partition
 
 SUBSCRIBED_MAX_COUNT = 10_000
 # Together these fit into every record of a member.
 IDS_MAX_BYTES, PATTERN_MAX_BYTES = 5 << 10, 10 << 10
-NEEDS_UPGRADE = (
-    "group.protocol=consumer needs feature level 3: run `woodpecker cluster upgrade`, "
-    "or set group.protocol=classic"
-)
 # Clients treat these errors as fatal, so the operator finds them in the log too.
 _EXPLANATIONS = {
     Error.GROUP_MAX_SIZE_REACHED: f"a group may have at most {MEMBERS_MAX} members",
@@ -90,8 +85,6 @@ async def _heartbeat(
 ) -> ConsumerHeartbeatResponse:
     """Raises: KafkaRefusal."""
     name, cluster = request.group_id, context.brokers.cluster_id
-    if await context.feature_level() < CONSUMER_PROTOCOL:
-        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     _validate(context, request)
     check_group(context, name)
     # From version 1 on, clients choose their ids.

@@ -44,7 +44,6 @@ from woodpecker.kafka.wire.share_groups_api import (
     ShareHeartbeatResponse,
 )
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
 from woodpecker.streaming.core.groups.share import CreateShareGroup, room_problem
 from woodpecker.streaming.core.queues.records import NAME_MAX_BYTES
@@ -53,7 +52,6 @@ SUBSCRIBED_MAX_COUNT = 10_000
 ID_MAX_CHARS = 1000
 # A heartbeat waits only this long for a lookup of its topics, and for their queues.
 WAIT_MS = 1_000
-NEEDS_UPGRADE = "share groups need feature level 4: run `woodpecker cluster upgrade`"
 # After these, the group goes on with the queues that it has, and the next heartbeat tries again.
 _PASSING = (
     Error.LEADER_NOT_AVAILABLE,
@@ -64,8 +62,8 @@ _PASSING = (
 
 async def queues_for(context: RequestContext, name: str, action: Action) -> Queues:
     """Return the port for share groups if the client may do this to one. Raises: KafkaRefusal."""
-    if context.queues is None or await context.feature_level() < QUEUES:
-        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+    if context.queues is None:
+        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no share groups")
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
         text = f"the id of a share group takes 1 to {NAME_MAX_BYTES} bytes"
         raise LoggedRefusal(Error.INVALID_REQUEST, text)
@@ -96,7 +94,6 @@ async def create(context: RequestContext, group: RunningShareGroup, *, has_topic
     """Create the group unless it exists. Raises: KafkaRefusal: also if it is a consumer group."""
     if group.stored.is_created:
         return
-    await group.log.allow_shares()
     # Await nothing between this check and the write, or a consumer could join in between.
     other = context.coordinator.find(group.name)
     if group.name in other.log.groups or not other.is_idle:

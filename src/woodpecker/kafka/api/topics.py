@@ -345,7 +345,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     if any(one.name == POLICY and one.value is None for one in topic.configs):
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{POLICY} is null: give a value, or leave it out")
     settings = {one.name: one.value or "" for one in topic.configs}
-    topic_settings.check(settings, level=await context.feature_level())
+    topic_settings.check(settings)
     factor = declared_factor(topic, is_strict=context.settings.is_for_tests)
     mode = settings.get(MODE, "").strip().lower()
     # Scripts look for this exact text.

@@ -22,11 +22,9 @@ from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.txn.coordinator import (
     ID_MAX_BYTES,
-    NEEDS_UPGRADE,
     TIMEOUT_MAX_MS,
     Holder,
 )
@@ -59,8 +57,10 @@ async def transactions_for(
     """
     check(context, action, transactional_id)
     # This is the only error that every client reports at once instead of trying again.
-    if context.transactions is None or await context.feature_level() < KAFKA_TRANSACTIONS:
-        raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NEEDS_UPGRADE)
+    if context.transactions is None:
+        raise KafkaRefusal(
+            Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "this broker runs no transactions"
+        )
     if not 0 < len(transactional_id.encode()) <= ID_MAX_BYTES:
         raise KafkaRefusal(
             Error.INVALID_REQUEST, f"a transactional id has 1 to {ID_MAX_BYTES} bytes"

@@ -220,15 +220,9 @@ class LedPartitions:
         """Open the partition under the current leader of its pchannel.
 
         Raises:
-            refusals.Refused: MOVED, or LATER if the log does not know the channel or does not count
-                offsets yet.
+            refusals.Refused: MOVED, or LATER if the log does not know the channel.
         """
         leader = self._node.leader_of(known.pchannel)
-        if not leader.sequenced.counts_offsets:
-            await leader.follow_level()
-        if leader.sequenced.counts_offsets and leader.durable.counted_from < 0:
-            # If the record that begins the counting is lost, the next leader counts otherwise [C6].
-            await leader.settled()
         if not leader.sequenced.has_partition(known.vcid):
             await leader.prove()
             text = f"channel {known.vcid} is not served here now: try again"

@@ -175,7 +175,6 @@ class RunningShareGroup:
 
     async def set_topic(self, name: str, topic: SharedTopic | None) -> None:
         """Store or remove a topic of the group. Raises: KafkaRefusal."""
-        await self.log.allow_shares()
         await self.log.record_shares([SetSharedTopic(group=self.name, name=name, topic=topic)])
 
     def _opening(self, topic: MatchedTopic) -> _Opening:

@@ -38,7 +38,6 @@ from woodpecker.streaming.core.channels.topic_policy import (
     RETENTION_BYTES,
     lag_problem,
 )
-from woodpecker.streaming.core.features import EMPTY_POLICY, LEVEL, needs_level
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS
 from woodpecker.streaming.requests import Channel
@@ -169,19 +168,13 @@ SETTINGS = {
 }
 
 
-def check(
-    given: Mapping[str, str | None],
-    stored: Mapping[str, str] | None = None,
-    *,
-    level: int = LEVEL,
-) -> None:
+def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = None) -> None:
     """Refuse an unknown setting or an invalid value, as Kafka does.
 
     Args:
         given: The new values. None deletes a setting.
         stored: The topic's settings, if it exists. Values equal to these always pass, because tools
             send them back unchanged.
-        level: The store's feature level.
 
     Raises:
         KafkaRefusal: INVALID_CONFIG, with the name of the setting.
@@ -192,8 +185,6 @@ def check(
         problem = _problem(name, value)
         if not problem and name in (OWN_LOG, MODE) and stored is not None:
             problem = ONLY_AT_CREATION
-        if name == POLICY and not value.strip() and level < EMPTY_POLICY:
-            problem = f"is refused, because {needs_level('an empty policy', EMPTY_POLICY)}"
         if problem:
             raise KafkaRefusal(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
     before = stored or {}

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import field
 from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
@@ -21,12 +19,6 @@ from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
-from woodpecker.streaming.core.features import (
-    CONSUMER_PROTOCOL,
-    KAFKA_ADMIN_VERSIONS,
-    KAFKA_TRANSACTIONS,
-    QUEUES,
-)
 
 NEVER = 0x7FFF
 
@@ -41,8 +33,7 @@ class Api:
             client that is pinned to a release of Kafka, up to 4.1, sends its versions without asking.
             They are not advertised, because they add little, and the frequent requests cost more in them.
         flexible_from: The first flexible version.
-        levels: Maps a version to the feature level from which it and all later ones are advertised
-            [C49]. They are accepted at any level, so a handler that writes must check for itself.
+        unasked: The version that our own clients send without negotiating, if it is not ``last``.
     """
 
     key: int
@@ -54,7 +45,7 @@ class Api:
     offered: int | None = None
     pinned: tuple[int, int] | None = None
     flexible_from: int = NEVER
-    levels: Mapping[int, int] = field(default_factory=dict, hash=False)
+    unasked: int | None = None
 
     @property
     def accepted(self) -> range:
@@ -62,14 +53,10 @@ class Api:
         first, last = self.pinned or (self.first, self.last)
         return range(first, last + 1)
 
-    def last_at(self, level: int) -> int:
-        """Return the highest version advertised at a feature level. Below ``first``, none is."""
-        return min([self.last, *(at - 1 for at, needed in self.levels.items() if needed > level)])
-
     @property
     def usual(self) -> int:
-        """The highest version that every release accepts, or ``last`` if the API is newer."""
-        return self.last_at(0) if self.last_at(0) >= self.first else self.last
+        """The version that our own clients send without negotiating."""
+        return self.last if self.unasked is None else self.unasked
 
 
 METADATA = 3
@@ -113,7 +100,7 @@ _ALL = (
         7,
         pinned=(0, 10),
         flexible_from=6,
-        levels={6: KAFKA_ADMIN_VERSIONS},
+        unasked=5,
     ),
     Api(
         3,
@@ -124,7 +111,7 @@ _ALL = (
         12,
         pinned=(0, 13),
         flexible_from=9,
-        levels={9: CONSUMER_PROTOCOL},
+        unasked=8,
     ),
     Api(
         8,
@@ -135,7 +122,7 @@ _ALL = (
         9,
         pinned=(0, 10),
         flexible_from=8,
-        levels={8: CONSUMER_PROTOCOL},
+        unasked=7,
     ),
     Api(
         9,
@@ -146,7 +133,7 @@ _ALL = (
         9,
         pinned=(0, 10),
         flexible_from=6,
-        levels={6: KAFKA_TRANSACTIONS, 8: CONSUMER_PROTOCOL},
+        unasked=5,
     ),
     Api(
         10,
@@ -216,7 +203,7 @@ _ALL = (
         0,
         5,
         flexible_from=3,
-        levels={3: CONSUMER_PROTOCOL},
+        unasked=2,
     ),
     Api(17, "SaslHandshake", session.SaslHandshakeRequest, session.SaslHandshakeResponse, 0, 1),
     Api(
@@ -238,7 +225,7 @@ _ALL = (
         7,
         pinned=(0, 7),
         flexible_from=5,
-        levels={5: KAFKA_ADMIN_VERSIONS},
+        unasked=4,
     ),
     Api(
         20,
@@ -249,7 +236,7 @@ _ALL = (
         6,
         pinned=(0, 6),
         flexible_from=4,
-        levels={4: KAFKA_ADMIN_VERSIONS},
+        unasked=3,
     ),
     Api(
         21,
@@ -270,7 +257,7 @@ _ALL = (
         4,
         pinned=(0, 6),
         flexible_from=2,
-        levels={2: KAFKA_TRANSACTIONS},
+        unasked=1,
     ),
     Api(
         23,
@@ -291,7 +278,6 @@ _ALL = (
         2,
         pinned=(0, 5),
         flexible_from=3,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         25,
@@ -302,7 +288,6 @@ _ALL = (
         2,
         pinned=(0, 4),
         flexible_from=3,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         26,
@@ -313,7 +298,6 @@ _ALL = (
         2,
         pinned=(0, 5),
         flexible_from=3,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         28,
@@ -324,7 +308,6 @@ _ALL = (
         3,
         pinned=(0, 5),
         flexible_from=3,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         29,
@@ -435,7 +418,6 @@ _ALL = (
         flexible_from=1,
     ),
     Api(47, "OffsetDelete", groups.OffsetDeleteRequest, groups.OffsetDeleteResponse, 0, 0),
-    # This is advertised at every level, and refused below its own, for the reason given below.
     Api(
         27,
         "WriteTxnMarkers",
@@ -445,7 +427,6 @@ _ALL = (
         1,
         pinned=(0, 1),
         flexible_from=1,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         61,
@@ -455,7 +436,6 @@ _ALL = (
         0,
         0,
         flexible_from=0,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         65,
@@ -465,7 +445,6 @@ _ALL = (
         0,
         0,
         flexible_from=0,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         66,
@@ -476,7 +455,6 @@ _ALL = (
         1,
         pinned=(0, 2),
         flexible_from=0,
-        levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
         68,
@@ -495,9 +473,7 @@ _ALL = (
         0,
         1,
         flexible_from=0,
-        levels={0: CONSUMER_PROTOCOL},
     ),
-    # This is advertised at every level, and refused below its own, for the reason given below.
     Api(
         76,
         "ShareGroupHeartbeat",
@@ -515,7 +491,6 @@ _ALL = (
         1,
         1,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
     Api(
         78,
@@ -525,7 +500,6 @@ _ALL = (
         1,
         2,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
     Api(
         79,
@@ -535,7 +509,6 @@ _ALL = (
         1,
         2,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
     Api(
         90,
@@ -545,7 +518,6 @@ _ALL = (
         0,
         1,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
     Api(
         91,
@@ -555,7 +527,6 @@ _ALL = (
         0,
         0,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
     Api(
         92,
@@ -565,10 +536,9 @@ _ALL = (
         0,
         0,
         flexible_from=0,
-        levels={0: QUEUES},
     ),
-    # These are advertised at every level. Without the two for reassignments, Terraform's provider
-    # deletes and recreates a topic in order to change its replication factor.
+    # Without the two for reassignments, Terraform's provider deletes and recreates a topic in order
+    # to change its replication factor.
     Api(
         35,
         "DescribeLogDirs",

@@ -15,7 +15,6 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.session_api import ApiRange, ApiVersionsResponse
 from woodpecker.kafka.wire.tables import Malformed, Part, encode, reader, writer
 from woodpecker.kafka.wire.varints import NO_TAGS, skip_tags
-from woodpecker.streaming.core.features import LEVEL
 
 SIZE = struct.Struct(">i")
 _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client id
@@ -126,22 +125,22 @@ def read_response(api: Api, version: int, data: memoryview) -> Any:  # noqa: ANN
     return reader(api.response, version, is_flexible=is_flexible)(data, at)
 
 
-def versions_offered(request: Request, level: int = LEVEL) -> ApiVersionsResponse:
-    """Build the ApiVersions response for a store at this feature level.
+def versions_offered(request: Request) -> ApiVersionsResponse:
+    """Build the ApiVersions response.
 
     An unknown version is answered in version 0 (KIP-511).
     """
     error = Error.UNSUPPORTED_VERSION if request.version < 0 else Error.NONE
-    ranges: Any = _encoded_ranges(level, max(request.version, 0))
+    ranges: Any = _encoded_ranges(max(request.version, 0))
     return ApiVersionsResponse(error_code=error, api_keys=ranges)
 
 
 @functools.cache
-def _encoded_ranges(level: int, version: int) -> Encoded:
+def _encoded_ranges(version: int) -> Encoded:
     is_flexible, parts = version >= APIS[API_VERSIONS].flexible_from, list[Part]()
-    offered = [api for api in (APIS | REFUSED).values() if api.last_at(level) >= api.first]
+    offered = (APIS | REFUSED).values()
     for api in offered:
         first = api.first if api.offered is None else api.offered
-        one = ApiRange(api_key=api.key, min_version=first, max_version=api.last_at(level))
+        one = ApiRange(api_key=api.key, min_version=first, max_version=api.last)
         parts += encode(one, version, is_flexible=is_flexible)
     return Encoded(len(offered), (b"".join(parts),))

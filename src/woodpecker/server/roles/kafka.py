@@ -27,7 +27,6 @@ from woodpecker.server.roles.streaming_settings import (
     KafkaSettings,
 )
 from woodpecker.streaming.codec.kafka_compression import HOW_TO_GET, is_installed
-from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords
 
 NO_CERTIFICATES = (
@@ -112,14 +111,10 @@ class KafkaRole:
         brokers.start()
         parts.push_async_callback(brokers.close)
         context = start_backend(parts, member, env, records, brokers, settings.broker)
-        level = KnownLevel(records, runtime)
-        await process.patiently(level.load)
 
         async def serve() -> None:
             await brokers.wait_until_listed(node.incarnation)
-            await server.serve(
-                replace(context, feature_level=level.get, has_newest_level=level.is_newest)
-            )
+            await server.serve(context)
 
         self._start_serving(process, serve)
         self._warn_if_unprotected(is_open=member.authorizer.is_open)

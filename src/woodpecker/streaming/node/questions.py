@@ -75,11 +75,6 @@ class SequencedState:
 
     # --- channels ---
 
-    @property
-    def counts_offsets(self) -> bool:
-        """Whether the log counts offsets, without which it takes no record of Kafka's."""
-        return self._fold.counted_from >= 0
-
     def has_partition(self, vcid: int) -> bool:
         """Return whether the log holds a channel and counts its offsets."""
         return vcid in self._fold.offsets and vcid in self._fold.vchannels

@@ -46,10 +46,6 @@ KEPT_US = 7 * 24 * 3_600_000_000  # for an id without an unfinished transaction
 IDS_MAX = 65_536  # in one log
 PARTICIPANT_BYTES = 24  # at most, without its strings
 GROUPS_MAX_BYTES = 1 << 20  # in one transaction, because one request may have to name them all
-NEEDS_UPGRADE = (
-    "Kafka's transactions need feature level 3: upgrade all members, then run "
-    "`woodpecker cluster upgrade`"
-)
 
 # The values of ``Refusal.reason``. A fenced producer gets the kind STALE_PRODUCER.
 BAD_STATE = "transaction state"
