@@ -27,6 +27,10 @@ def test_the_pages_for_contributors():
     assert words(ROOT / "CONTRIBUTING.md") <= 1_600
 
 
+def test_the_protocol():
+    assert words(ROOT / "docs/reference/protocol.md") <= 10_000
+
+
 def test_the_tours_of_packages():
     assert not [package for package, tour in tours().items() if len(tour.split()) > 500]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 
 from tests.docs.pages import ROOT
 
@@ -30,6 +31,12 @@ def test_each_rule_stands_where_the_page_says() -> None:
         if f"[{number}]" not in (SOURCES / module).read_text(encoding="utf-8")
     ]
     assert missing == []
+
+
+def test_no_number_names_two_rules() -> None:
+    page = (ROOT / "docs/reference/protocol.md").read_text(encoding="utf-8")
+    counts = Counter(number for number, _ in ROW.findall(page))
+    assert [number for number, count in counts.items() if count > 1] == []
 
 
 def test_the_code_names_no_rule_that_is_not_on_the_page() -> None:

@@ -1,6 +1,6 @@
 """Deletes the files that a sink has left behind, without listing the table. Everything here blocks.
 
-[C330] Before a sink writes a file, or expires the last snapshot that has it, it names the file in a
+[C1051] Before a sink writes a file, or expires the last snapshot that has it, it names the file in a
 *note* beside the table's metadata. It deletes the note once it knows the file's fate. Of an old
 note, any sink deletes the files that no snapshot has, because no sink commits files that old.
 """

@@ -3,6 +3,10 @@
 The record of each channel is the source of truth. A snapshot lets a coordinator load all records
 with few reads, and its head names those that may differ from it [C170] [C171]. Members copy the
 coordinator's catalog by replaying its list of changes [C172].
+
+A coordinator overwrites a version of a record only if it wrote that version itself, or has written
+the head since reading it. A new coordinator puts its epoch into the head, which no earlier one may
+then write. It rewrites each record that the head names, so that no delayed write can land.
 """
 
 from __future__ import annotations

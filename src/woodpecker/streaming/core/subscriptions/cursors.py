@@ -2,7 +2,9 @@
 
 - [C21] Each attach raises the generation, and a commit with an older one is refused. From feature
   level 5 on, a subscription that is deleted and created again does not reuse a generation.
-- [C22] The log must be kept from the ``low`` of ``done`` on.
+- [C22] The log must be kept from the ``low`` of ``done`` on, which is the beginning of the oldest
+  transaction that was open there. A creation or reset protects the messages first, and then stores
+  the position. In a log with an archive, the protection holds back the channel's start instead.
 - A commit that passes no entry of any channel is not written to the log. Its record would
   move the end of the log and cause the next such commit, so the log would never be idle.
 - The filter never changes. Otherwise the acknowledged ranges would cover undelivered messages.

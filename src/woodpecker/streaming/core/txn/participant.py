@@ -1,7 +1,9 @@
 """The decisions of a partition or a consumer group that takes part in a Kafka transaction.
 
 - [C68] A participant checks with the coordinator before it accepts the first write of a
-  transaction. A write that the coordinator does not know about would never get a marker.
+  transaction. A write that the coordinator does not know about would never get a marker. A
+  participant without a marker of that producer cannot tell by C69 that the answer is outdated. It
+  needs an answer with a proof of ownership, and relies on that for only 30 seconds.
 - [C69] A write belongs to the producer's open transaction, or has a number above that of the
   producer's last marker. The marker can overtake the coordinator's answer.
 - [C71] A marker for a transaction that is already closed writes nothing. A replaced coordinator can
