@@ -61,7 +61,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.client.queues.worker": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
-    "woodpecker.kafka.groups.topic_matching": {"re2"},
+    "woodpecker.kafka.group_coordinator.topic_matching": {"re2"},
     "woodpecker.tools.mirror": {"msgspec"},
     "woodpecker.tools.mirror.msk": {"aws_msk_iam_sasl_signer", "botocore"},
     "woodpecker.tables.schemas": {"msgspec"},

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Protocol
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Scheduler
+from woodpecker.kafka.backend.topic_names import TopicNames
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection.connection_order import ConnectionOrder
+from woodpecker.kafka.connection.limit_log import LimitLog
 from woodpecker.kafka.connection.session import KafkaConnectionState
-from woodpecker.kafka.groups.coordinator import GroupCoordinator
-from woodpecker.kafka.groups.share_coordinator import ShareStates
-from woodpecker.kafka.groups.share_session import ShareSessions
-from woodpecker.kafka.groups.topic_matching import TopicMatcher
-from woodpecker.kafka.limit_log import LimitLog
+from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
+from woodpecker.kafka.group_coordinator.share_coordinator import ShareStates
+from woodpecker.kafka.group_coordinator.share_session import ShareSessions
+from woodpecker.kafka.group_coordinator.topic_matching import TopicMatcher
 from woodpecker.kafka.ports import KafkaRefusal, Partitions, Topics
 from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.topics.encoded_topics import EncodedTopics
 from woodpecker.kafka.topics.topic_ids import Identified
-from woodpecker.kafka.topics.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.shares import Writer

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.kafka.fetch.catch_up import CatchUpPace
+from woodpecker.kafka.backend.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.auth.read_rates import Rates

@@ -36,7 +36,7 @@ from woodpecker.kafka.connection.stalled_producers import StalledProducers, may_
 from woodpecker.kafka.connection.tls_stream import QUEUED_MOST, Handshakes, TlsStream
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer, answer_at_once
-from woodpecker.kafka.groups.share_session import ShareSessions
+from woodpecker.kafka.group_coordinator.share_session import ShareSessions
 
 CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from woodpecker import Client
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import Partitions

@@ -9,7 +9,7 @@ from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.coordinator import GroupCoordinator
+from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Rules

@@ -10,7 +10,7 @@ from dataclasses import replace
 from woodpecker.app import client
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.connection.connection import KafkaConnection, Shared
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer

@@ -118,9 +118,9 @@ def test_a_consumer_near_the_end_of_a_slow_log_reads_few_blocks_after_a_move(mon
 
 @pytest.mark.deep
 def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatch):
-    monkeypatch.setattr("woodpecker.kafka.fetch.catch_up.MOST_WAITS", 3)
+    monkeypatch.setattr("woodpecker.kafka.backend.catch_up.MOST_WAITS", 3)
     # A run has 8 to 16 batches here, and the far partition must be far in either case.
-    monkeypatch.setattr("woodpecker.kafka.fetch.catch_up.INDEPENDENT_RUNS", 40)
+    monkeypatch.setattr("woodpecker.kafka.backend.catch_up.INDEPENDENT_RUNS", 40)
 
     async def work(_bucket, client, ends):
         stuck = {0: 0, 1: ends[1] // 5, 2: ends[2] - 5}

@@ -13,8 +13,8 @@ from tests.unit.kafka.test_large_groups import join
 from tests.unit.kafka.test_permissions import two_users
 
 from woodpecker.kafka.backend import groups as backend
+from woodpecker.kafka.group_coordinator import coordinator, topic_matching
 from woodpecker.kafka.groups import consumer as rules
-from woodpecker.kafka.groups import coordinator, topic_matching
 from woodpecker.kafka.groups.subscriptions import topics_in
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api

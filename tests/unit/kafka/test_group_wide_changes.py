@@ -11,10 +11,10 @@ from tests.unit.kafka.share_kit import Sharer, configure
 from tests.unit.kafka.test_shared_steps import calls_of
 
 from woodpecker.kafka.backend.queues import ShareQueues
+from woodpecker.kafka.group_coordinator.topic_matching import pattern_matches
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.groups.consumer import ConsumerRules, Consumers, Heartbeat
 from woodpecker.kafka.groups.share_settings import DELIVERY_LIMIT, ISOLATION, LOCK_MS
-from woodpecker.kafka.groups.topic_matching import pattern_matches
 from woodpecker.testing.virtual import on_virtual_time
 
 SUBSCRIPTIONS = {

@@ -14,7 +14,8 @@ from tests.unit.kafka.share_kit import Sharer
 
 from woodpecker.kafka import dispatch
 from woodpecker.kafka.backend.groups import LedGroupLog
-from woodpecker.kafka.groups import consumer, coordinator
+from woodpecker.kafka.group_coordinator import coordinator
+from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import HeartbeatRequest, LeaveGroupRequest
 from woodpecker.testing.virtual import on_virtual_time

@@ -11,7 +11,7 @@ from tests.unit.kafka.share_kit import Sharer
 from tests.unit.kafka.test_native_isolation import evict
 
 from woodpecker.kafka.backend.fetcher import BatchFetcher
-from woodpecker.kafka.groups.share_coordinator import RunningShareGroup
+from woodpecker.kafka.group_coordinator.share_coordinator import RunningShareGroup
 from woodpecker.streaming.node.read.consume_stream import ConsumeStream
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -11,7 +11,7 @@ from crc32c import crc32c
 from tests.unit.kafka.service_kit import Wire, batch, produce_request
 from tests.unit.streaming.node.kit import Site
 
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer

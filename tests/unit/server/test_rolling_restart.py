@@ -16,7 +16,7 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over

@@ -16,7 +16,7 @@ from typing import TypeVar, cast
 
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import KafkaServer

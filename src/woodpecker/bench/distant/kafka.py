@@ -21,7 +21,7 @@ from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.connection.connection import KafkaConnection
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.groups.coordinator import GroupCoordinator
+from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request

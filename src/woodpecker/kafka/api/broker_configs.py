@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from woodpecker.kafka.api.described_settings import OF_BROKER, OF_CLUSTER, described
 from woodpecker.kafka.api.login import check, note, permissions_of
 from woodpecker.kafka.broker_settings import AUTO_CREATE, DEFAULTS, MAY_DELETE, NUMBERS
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.topics.described_settings import OF_BROKER, OF_CLUSTER, described
 from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import SettingResponse

@@ -6,6 +6,13 @@ from collections.abc import Mapping, Sequence
 
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.broker_configs import LOG_RETENTION, broker_settings, configure_brokers
+from woodpecker.kafka.api.described_settings import (
+    DEFAULT,
+    OF_CLUSTER,
+    OF_GROUP,
+    described,
+    described_topic,
+)
 from woodpecker.kafka.api.share_configs import check_changes, configure_group, group_settings
 from woodpecker.kafka.api.topics import (
     TOPICS_AT_ONCE,
@@ -15,13 +22,6 @@ from woodpecker.kafka.api.topics import (
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups import share_settings
 from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.topics.described_settings import (
-    DEFAULT,
-    OF_CLUSTER,
-    OF_GROUP,
-    described,
-    described_topic,
-)
 from woodpecker.kafka.topics.replicas import check_copies, own_mode
 from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error

@@ -20,12 +20,12 @@ from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.group_coordinator.coordinator import IS_SHARE_GROUP
+from woodpecker.kafka.group_coordinator.topic_matching import LOOKUP_WAIT_S, matcher
 from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
 from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
-from woodpecker.kafka.groups.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.locality import LeaderZones
 from woodpecker.kafka.groups.subscriptions import by_topic
-from woodpecker.kafka.groups.topic_matching import LOOKUP_WAIT_S, matcher
 from woodpecker.kafka.groups.values import MEMBERS_MAX
 from woodpecker.kafka.ports import KafkaRefusal, is_name
 from woodpecker.kafka.topics.topic_ids import topic_id, vcid_in

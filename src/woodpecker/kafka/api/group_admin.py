@@ -13,8 +13,8 @@ from woodpecker.kafka.api.login import check, note, permissions_of, refusal
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.group_coordinator.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
-from woodpecker.kafka.groups.coordinator import RunningGroup
 from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase

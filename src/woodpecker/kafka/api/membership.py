@@ -13,7 +13,7 @@ from woodpecker.kafka.api.login import check, check_group, is_admitted, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.topic_matching import LOOKUP_WAIT_S
+from woodpecker.kafka.group_coordinator.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error

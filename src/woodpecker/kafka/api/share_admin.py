@@ -16,7 +16,7 @@ from woodpecker.kafka.api.group_access import (
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.share_coordinator import RunningShareGroup
+from woodpecker.kafka.group_coordinator.share_coordinator import RunningShareGroup
 from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.topics.topic_ids import topic_id

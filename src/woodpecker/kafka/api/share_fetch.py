@@ -13,7 +13,12 @@ from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.share_session import Key, Owner, ShareSession, dispositions_of
+from woodpecker.kafka.group_coordinator.share_session import (
+    Key,
+    Owner,
+    ShareSession,
+    dispositions_of,
+)
 from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.share_ports import Queues, SharedPartition
 from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in

@@ -19,9 +19,9 @@ from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.group_coordinator.share_coordinator import RunningShareGroup
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
 from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
-from woodpecker.kafka.groups.share_coordinator import RunningShareGroup
 from woodpecker.kafka.groups.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase

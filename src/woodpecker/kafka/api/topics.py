@@ -11,6 +11,7 @@ from typing import Any
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.base.text import counted
 from woodpecker.kafka.api.broker_configs import default_retention
+from woodpecker.kafka.api.described_settings import described_topic
 from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
@@ -19,7 +20,6 @@ from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
 from woodpecker.kafka.topics import topic_settings
-from woodpecker.kafka.topics.described_settings import described_topic
 from woodpecker.kafka.topics.replicas import (
     Placement,
     check_copies,

@@ -15,7 +15,7 @@ from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.groups.topic_matching import matcher
+from woodpecker.kafka.group_coordinator.topic_matching import matcher
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.encoded import Encoded

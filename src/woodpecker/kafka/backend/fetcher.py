@@ -17,9 +17,9 @@ from msgspec import Struct, field
 
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt
+from woodpecker.kafka.backend.catch_up import CatchUpPace
 from woodpecker.kafka.backend.native import packing
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.fetch.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
 from woodpecker.streaming.codec.kafka_markers import commit_marker
 from woodpecker.streaming.codec.slices import KAFKA, Entry

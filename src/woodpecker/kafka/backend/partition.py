@@ -10,11 +10,11 @@ from typing import TypeVar
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender, Sent
+from woodpecker.kafka.backend.catch_up import CatchUpPace
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.fetch.catch_up import CatchUpPace
 from woodpecker.kafka.ports import (
     BatchRules,
     Connection,

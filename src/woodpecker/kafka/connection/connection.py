@@ -20,6 +20,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.scheduler import Account, Kind, Scheduler
 from woodpecker.kafka.connection.frame_reader import BUFFER_BYTES, Call, FrameReader
+from woodpecker.kafka.connection.limit_log import LimitLog
 from woodpecker.kafka.connection.produce_calls import Envelope, ProduceCall
 from woodpecker.kafka.connection.request_costs import (
     AT_ONCE_US,
@@ -35,7 +36,6 @@ from woodpecker.kafka.connection.request_shares import OWN_BYTES, Held, RequestS
 from woodpecker.kafka.connection.response_memory import ResponseMemory
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.connection.tls_stream import TlsStream
-from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.wire.bare import BARE, write_token
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import Request, UnknownVersion, write_response

@@ -16,7 +16,7 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.security.credentials import ANY_HOST, Access, parse_address
 from woodpecker.base.security.tls import lasting_context, server_context
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
-from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.server.process import Process

@@ -15,12 +15,12 @@ from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import TaskSet
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
-from woodpecker.kafka.connection.held_heartbeats import HeldHeartbeats
+from woodpecker.kafka.group_coordinator.held_heartbeats import HeldHeartbeats
+from woodpecker.kafka.group_coordinator.topic_matching import pattern_matches
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.groups.consumer import Answer, Change, ConsumerRules, Consumers, Heartbeat
 from woodpecker.kafka.groups.rules import ClassicRules
 from woodpecker.kafka.groups.subscriptions import as_classic, with_watched_topics
-from woodpecker.kafka.groups.topic_matching import pattern_matches
 from woodpecker.kafka.groups.values import (
     MEMBERS_MAX,
     NAMES_MAX_BYTES,

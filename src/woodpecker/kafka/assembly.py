@@ -16,7 +16,7 @@ from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import Brokers, RequestContext
-from woodpecker.kafka.groups.coordinator import GroupCoordinator
+from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.streaming.client.connection.moves import FirstLeaders, Moves
