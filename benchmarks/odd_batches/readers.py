@@ -11,7 +11,7 @@ from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, said
 
 import woodpecker as wp
-from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.kafka.batches import Connection, NewBatch
 from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
 from woodpecker.streaming.codec.kafka_records import read_head
 

@@ -15,8 +15,7 @@ from tests.processes import running_async
 import woodpecker as wp
 from woodpecker.base.host.ports import free_port
 from woodpecker.kafka.api.produce import ProduceHandler
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming import Standalone
 
 VALUES, PATIENCE_S = [b"%d" % number for number in range(10)], 60

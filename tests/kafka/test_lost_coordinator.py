@@ -11,8 +11,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 import woodpecker as wp
 from woodpecker.base.host.ports import free_port
 from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming import Standalone
 
 pytestmark = pytest.mark.slow

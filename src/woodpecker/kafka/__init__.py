@@ -2,6 +2,11 @@
 
 ARCHITECTURE.md follows a Produce and a Fetch request through this package.
 
+``server.py`` accepts clients, and ``dispatch.py`` passes each request to its handler in ``api``. The
+handlers call the classes of ``backend``, which work on this process's streaming node. ``assembly.py``
+builds those classes, and ``context.py`` holds them. ``wire`` has the messages, and ``admin`` is the client
+that the commands and the console use.
+
 A connection starts one request at a time and responds in order. A handler that has made its last
 change and only waits for the store calls ``session.free_connection``, so that the requests behind
 it can share its PUT or its proof of ownership. Commits of offsets do that, and so do the requests

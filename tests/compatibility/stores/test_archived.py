@@ -14,7 +14,7 @@ import msgspec
 import pytest
 from tests.compatibility.stores.offsets.contents import ports_of
 
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.server.console import search as console
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding

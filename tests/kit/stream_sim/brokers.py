@@ -9,26 +9,27 @@ from typing import TYPE_CHECKING
 
 from woodpecker import Client
 from woodpecker.kafka.assembly import start_backend
+from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import Partitions
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_ports import Groups
+    from woodpecker.kafka.backend.groups import LedGroups
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Side:
-    """One node's broker. Clients either call its ports, or connect to its server."""
+    """One node's broker. Clients either call its back end, or connect to its server."""
 
     member: Member
     server: KafkaServer
-    partitions: Partitions
-    groups: Groups
+    partitions: LedPartitions
+    groups: LedGroups
 
 
 class SlotBrokers:

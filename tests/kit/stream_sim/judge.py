@@ -18,7 +18,7 @@ from tests.kit.stream_sim.town import AGAIN_S, Town, opened
 
 from woodpecker import Client, Log
 from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown, OutOfRange, Unavailable
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor

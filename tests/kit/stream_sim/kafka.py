@@ -1,6 +1,6 @@
 """Programs that speak Kafka: idempotent producers, and members of groups that read by offset and commit.
 
-They use the port between broker and node; the wire is left out. A call that takes too long may have been carried out
+They call the broker's back end; the wire is left out. A call that takes too long may have been carried out
 or not, as when a connection breaks.
 """
 
@@ -15,8 +15,8 @@ from tests.kit.stream_sim.brokers import Side
 from tests.kit.stream_sim.town import AGAIN_S, Town, created
 
 from woodpecker.kafka.backend.topics import ChannelTopics
-from woodpecker.kafka.ports import Connection, Fetched, KafkaRefusal, NewBatch
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.batches import Connection, Fetched, NewBatch
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.core.groups.records import Committed

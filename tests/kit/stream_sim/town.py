@@ -204,7 +204,7 @@ def check_rest(town: Town, machine: Machine) -> None:
     """S13: whoever has left holds nothing and waits for nothing."""
     left = [name for name in machine.runtime.running() if "background" not in name]
     # A server ends its requests when it closes, but nobody ends the calls that ``kafka.Line`` makes
-    # to its ports. A question lives as long as its caller, and so belongs to such a call.
+    # to its back end. A question lives as long as its caller, and so belongs to such a call.
     if any(": answers " in task.get_name() and not task.done() for task in machine.process.tasks):
         left = [name for name in left if name != "shared question"]
     if left:

@@ -1,23 +1,22 @@
+"""A service on real time and a real socket. Other tests use virtual time (``service_kit.py``)."""
+
 from __future__ import annotations
 
-import pytest
-from tests.unit.kafka.memory_log import MemoryLog
+from contextlib import AsyncExitStack
+from dataclasses import replace
 
+import pytest
+from tests.unit.kafka.service_kit import Service
+
+from woodpecker.app import client
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.kafka.admin.client import KafkaClient
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.connection.session import KafkaConnectionState
-from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
-from woodpecker.kafka.server import KafkaServer, Listener
+from woodpecker.kafka.server import Listener
+from woodpecker.streaming import Standalone
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Rules
-
-
-@pytest.fixture
-def log():
-    return MemoryLog()
 
 
 @pytest.fixture
@@ -32,34 +31,30 @@ def authorizer(rules):
 
 
 @pytest.fixture
-async def address(log, authorizer):
-    """Of a Kafka server on a log in memory."""
-    runtime = SystemRuntime()
-    server = KafkaServer(runtime)
-    (bound,) = await server.listen([Listener(host="127.0.0.1", port=0)])
-    log.address = (bound.host, bound.port)
-    coordinator = GroupCoordinator(runtime, log, BrokerSettings(first_wait_ms=0))
-    coordinator.start()
-    await server.serve(
-        RequestContext(
-            session=KafkaConnectionState(listener="", host=""),
-            runtime=runtime,
-            topics=log,
-            partitions=log,
-            groups=log,
-            coordinator=coordinator,
-            brokers=log,
-            authorizer=authorizer,
-        )
-    )
-    yield f"{bound.host}:{bound.port}"
-    await server.close()
-    await coordinator.close()
+async def listening(authorizer):
+    """A service in memory whose Kafka server listens on loopback."""
+    async with (
+        client.connect("memory://", background=False) as store,
+        Standalone(store) as inner,
+        inner.connect() as native,
+        AsyncExitStack() as parts,
+    ):
+        service = Service(store, inner, native, parts, BrokerSettings(first_wait_ms=0))
+        (bound,) = await service.server.listen([Listener(host="127.0.0.1", port=0)])
+        service.address = (bound.host, bound.port)
+        service.context = replace(service.context, authorizer=authorizer)
+        await service.server.serve(service.context)
+        await service.until_served()
+        yield service
 
 
 @pytest.fixture
-async def broker(address):
+def address(listening):
+    return "{}:{}".format(*listening.address)
+
+
+@pytest.fixture
+async def broker(listening):
     """Somebody well-behaved."""
-    host, port = address.rsplit(":", 1)
-    async with KafkaClient(host, int(port)) as client:
-        yield client
+    async with KafkaClient(*listening.address) as found:
+        yield found

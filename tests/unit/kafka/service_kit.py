@@ -11,9 +11,10 @@ from woodpecker.app import client
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
 from woodpecker.kafka.assembly import start_backend
+from woodpecker.kafka.broker_settings import DEFAULTS
 from woodpecker.kafka.connection.connection import KafkaConnection, Shared
-from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
@@ -155,13 +156,14 @@ class Service:
 
     cluster_id = "test"
 
-    def __init__(self, store, service, native, parts):
+    def __init__(self, store, service, native, parts, settings=DEFAULTS):
         self.standalone, self.native, self.runtime = service, native, store.environment.runtime
         self.records = StreamRecords(store.environment.catalog.store, self.runtime)
         self.node, env = service._member.node, native._env
         self._coordinator = service._member.coordinator
-        self.context = start_backend(parts, service._member, env, self.records, self)
+        self.context = start_backend(parts, service._member, env, self.records, self, settings)
         self.server = KafkaServer(self.runtime)
+        self.address = ("localhost", 9092)
         parts.push_async_callback(self.server.close)
 
     @property
@@ -169,10 +171,19 @@ class Service:
         return self._coordinator.leadership.channels.catalog
 
     async def all(self, listener):
-        return [BrokerAddress(number=1, node=standalone.NAME, host="localhost", port=9092)]
+        host, port = self.address
+        return [BrokerAddress(number=1, node=standalone.NAME, host=host, port=port)]
 
     async def answers(self, node):
         return True
+
+    async def until_served(self):
+        for turn in itertools.count():
+            owners = self.node.owners.values()
+            if sum(one.serving is not None for one in owners) >= standalone.PCHANNELS:
+                break
+            assert turn < 1_000, "the service did not start"
+            await self.runtime.sleep_ms(50)
 
     def connect(self, name="test"):
         return Wire(self.server.connect(""), name)
@@ -213,12 +224,7 @@ async def service_on(store):
     async with Standalone(store) as inner, inner.connect() as native, AsyncExitStack() as parts:
         service = Service(store, inner, native, parts)
         await service.server.serve(service.context)
-        for turn in itertools.count():
-            owners = service.node.owners.values()
-            if sum(one.serving is not None for one in owners) >= standalone.PCHANNELS:
-                break
-            assert turn < 1_000, "the service did not start"
-            await service.runtime.sleep_ms(50)
+        await service.until_served()
         yield service
 
 

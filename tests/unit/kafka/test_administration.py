@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 
-from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.topics.replicas import FACTOR, Placement
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.kafka.wire import cluster_api, replicas_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.standalone import NAME

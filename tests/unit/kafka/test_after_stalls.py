@@ -10,8 +10,7 @@ from tests.unit.kafka.distant_kit import GroupMember
 from tests.unit.kafka.service_kit import Wire, a_service
 from tests.unit.kafka.txn_kit import GROUP, a_cluster
 
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -69,9 +69,9 @@ async def test_a_frame_that_cannot_be_ends_the_connection(address, size):
 
 
 @pytest.mark.deep
-async def test_who_never_reads_is_not_read_from(address, log, broker):
+async def test_who_never_reads_is_not_read_from(address, listening, broker):
     for number in range(200):
-        await log.create(f"{'x' * 200}{number}", 10, {})
+        await listening.context.topics.create(f"{'x' * 190}{number}", 10, {})
     _, writer = await connect(address)
     ask = write_request(3, 8, 1, "deaf", MetadataRequest(topics=None))
     with contextlib.suppress(TimeoutError):
@@ -86,10 +86,10 @@ async def test_who_never_reads_is_not_read_from(address, log, broker):
 
 
 @pytest.mark.integration
-async def test_who_reads_no_answer_goes(address, log, monkeypatch):
+async def test_who_reads_no_answer_goes(address, listening, monkeypatch):
     monkeypatch.setattr(connection, "UNREAD_MS", 300)
     for number in range(200):
-        await log.create(f"{'x' * 200}{number}", 1, {})
+        await listening.context.topics.create(f"{'x' * 190}{number}", 1, {})
     _, writer = await connect(address)
     ask = write_request(3, 8, 1, "deaf", MetadataRequest(topics=None))
     async with asyncio.timeout(30):
@@ -100,9 +100,9 @@ async def test_who_reads_no_answer_goes(address, log, monkeypatch):
         await writer.wait_closed()
 
 
-async def test_damaged_batches_are_refused_each_by_itself(broker, log):
+async def test_damaged_batches_are_refused_each_by_itself(broker, listening):
     rng = random.Random(7)
-    await log.create("t", 1, {})
+    await listening.context.topics.create("t", 1, {})
     whole = pack([Record(n, n, b"k", b"v" * 20) for n in range(20)], base_offset=0)
     for _ in range(300):
         data = bytearray(whole)

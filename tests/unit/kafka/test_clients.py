@@ -1,4 +1,4 @@
-"""Real clients on the broker, with a log in memory: topics, records, groups."""
+"""Real clients on the broker, with a store in memory: topics, records, groups."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import asyncio
 
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
+from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.unit.kafka.memory_log import NODE
 
 from woodpecker.kafka.admin.client import KafkaClient
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 
 
@@ -103,40 +101,35 @@ async def test_places_to_start(address):
         assert (await consumer.getone()).value == b"b"
 
 
-async def test_transactions_are_refused_at_once(address):
-    producer = Producer({"bootstrap.servers": address, "transactional.id": "t"})
-    with pytest.raises(KafkaException) as caught:
-        await asyncio.to_thread(producer.init_transactions, 10)
-    assert caught.value.args[0].code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-
-
-async def test_who_asks_while_a_home_moves_waits(address, log, monkeypatch):
-    asked = []
+async def test_who_asks_while_a_home_moves_waits(address, listening, monkeypatch):
+    asked, groups = [], listening.context.groups
+    find = groups.coordinator
 
     async def coordinator(group):
         asked.append(group)
         if len(asked) < 3:
             raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "nobody leads it now")
-        return NODE
+        return await find(group)
 
-    monkeypatch.setattr(log, "coordinator", coordinator)
+    monkeypatch.setattr(groups, "coordinator", coordinator)
     host, port = address.rsplit(":", 1)
     async with KafkaClient(host, int(port)) as broker:
         answer = await broker.ask(FindCoordinatorRequest(key="readers"))
     assert (answer.error_code, answer.host, asked) == (0, host, ["readers"] * 3)
 
 
-async def test_who_joins_while_a_home_moves_reads(address, log, monkeypatch):
+async def test_who_joins_while_a_home_moves_reads(address, listening, monkeypatch):
     await asyncio.to_thread(produced, address, "orders", [b"a", b"b"])
     reasons = [Error.REQUEST_TIMED_OUT, Error.LEADER_NOT_AVAILABLE, Error.NOT_LEADER_OR_FOLLOWER]
-    committed = log.committed
+    groups = listening.context.groups
+    stable = groups.stable
 
     async def moving(group):
         if reasons:
             raise KafkaRefusal(reasons.pop(), "another member leads it now")
-        return await committed(group)
+        return await stable(group)
 
-    monkeypatch.setattr(log, "committed", moving)
+    monkeypatch.setattr(groups, "stable", moving)
     read = await asyncio.to_thread(consumed, address, "orders", 2)
     assert [value for _, value, _ in read] == [b"a", b"b"]
     assert not reasons

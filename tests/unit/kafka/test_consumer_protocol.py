@@ -16,9 +16,8 @@ from woodpecker.kafka.backend import groups as backend
 from woodpecker.kafka.group_coordinator import coordinator, topic_matching
 from woodpecker.kafka.groups import consumer as rules
 from woodpecker.kafka.groups.subscriptions import topics_in
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.groups import records as stored
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -344,8 +344,8 @@ async def test_a_connection_that_ends_stops_watching():
         assert not listeners.watchers
 
 
-async def test_a_client_may_change_the_version_of_fetch(address, log):
-    await log.create("t", 2, {})
+async def test_a_client_may_change_the_version_of_fetch(address, listening):
+    await listening.context.topics.create("t", 2, {})
     reader, writer = await asyncio.open_connection(*address.split(":"))
     for version in (11, 10, 4, 5, 11):
         writer.write(write_request(1, version, 1, "c", request([0, 0])))

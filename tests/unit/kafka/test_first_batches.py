@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition
 
-from woodpecker.kafka.ports import Connection, KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.batches import Connection
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.offsets import SEQUENCES
 from woodpecker.testing.virtual import on_virtual_time
 

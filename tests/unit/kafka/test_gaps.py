@@ -10,14 +10,14 @@ import confluent_kafka
 import kafka
 import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
-from tests.unit.kafka.memory_log import MemoryPartition
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import fetch, waiting
 from tests.unit.kafka.test_fetch_sessions import SessionClient, news
 
 from woodpecker.kafka.backend import fetcher
 from woodpecker.kafka.backend.fetcher import Found
-from woodpecker.kafka.ports import Fetched, StoredBatch
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.batches import Fetched, StoredBatch
 from woodpecker.streaming.codec.kafka_records import CONTROL, read_head
 from woodpecker.streaming.node.read import offset_reader
 from woodpecker.streaming.node.read.tail import Tail
@@ -92,7 +92,7 @@ END = 10
 
 
 @pytest.fixture
-async def gapped(address, log, monkeypatch):
+async def gapped(address, listening, monkeypatch):
     """The address of a topic whose only messages are at 0 and 4. A Fetch skips at most 3 offsets."""
 
     async def fetch_one(self, offset, *_, **__):
@@ -105,9 +105,9 @@ async def gapped(address, log, monkeypatch):
             found.end_gap()
         return Fetched(batches=found.batches, start=0, end=END)
 
-    monkeypatch.setattr(MemoryPartition, "fetch", fetch_one)
-    monkeypatch.setattr(MemoryPartition, "end", END)
-    await log.create("t", 1, {})
+    monkeypatch.setattr(LedPartition, "fetch", fetch_one)
+    monkeypatch.setattr(LedPartition, "end", END)
+    await listening.context.topics.create("t", 1, {})
     return address
 
 

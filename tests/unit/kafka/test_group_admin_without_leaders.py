@@ -8,21 +8,20 @@ import pytest
 
 from woodpecker.errors import NotFound, Unavailable
 from woodpecker.kafka.admin.group_admin import EARLIEST, GroupAdmin
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 
 
 @pytest.fixture
-async def admin(address, log):
+async def admin(address, listening):
     """The group ``g`` has offsets in both partitions of the topic ``t``."""
-    await log.create("t", 2, {})
-    async with GroupAdmin([log.address]) as found:
+    await listening.context.topics.create("t", 2, {})
+    async with GroupAdmin([listening.address]) as found:
         await found.reset("g", "t", EARLIEST, None, None)
         yield found
 
 
-def lose_second_leader(log):
-    find = log.find
+def lose_second_leader(listening):
+    find = listening.context.topics.find
 
     async def without_leader(names, **_):
         return [
@@ -32,31 +31,31 @@ def lose_second_leader(log):
             for topic in await find(names)
         ]
 
-    log.find = without_leader
+    listening.context.topics.find = without_leader
 
 
-def lose_store(log):
+def lose_store(listening):
     async def refuse(*_, **__):
         raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, "the store does not answer")
 
-    log.find = refuse
+    listening.context.topics.find = refuse
 
 
 @pytest.mark.parametrize("lose", [lose_second_leader, lose_store])
-async def test_no_partition_is_left_out_of_a_reset(admin, log, lose):
-    lose(log)
+async def test_no_partition_is_left_out_of_a_reset(admin, listening, lose):
+    lose(listening)
     with pytest.raises(Unavailable, match="try again"):
         await admin.reset("g", "t", EARLIEST, None, None)
 
 
-async def test_no_partition_is_left_out_of_the_lag(admin, log):
-    lose_second_leader(log)
+async def test_no_partition_is_left_out_of_the_lag(admin, listening):
+    lose_second_leader(listening)
     with pytest.raises(Unavailable, match="try again"):
         await admin.describe("g")
 
 
-async def test_one_partition_can_be_reset_while_another_has_no_leader(admin, log):
-    lose_second_leader(log)
+async def test_one_partition_can_be_reset_while_another_has_no_leader(admin, listening):
+    lose_second_leader(listening)
     assert await admin.reset("g", "t", EARLIEST, None, 0) == {("t", 0): 0}
 
 

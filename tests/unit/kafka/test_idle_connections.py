@@ -9,8 +9,7 @@ import pytest
 from tests.unit.kafka.service_kit import Wire, a_service, bare_connection, batch, produce_request
 from tests.unit.kafka.txn_kit import ID, a_cluster, a_producer, state_of
 
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest, OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest

@@ -9,9 +9,8 @@ from msgspec.structs import replace
 from tests.unit.kafka.service_kit import a_service, a_store, service_on
 
 from woodpecker.kafka.groups import rules
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.column import decode_column, encode_column
 from woodpecker.streaming.core.batch_meta import Rebalance, StreamColumn
 from woodpecker.streaming.core.groups.records import Generation, Member

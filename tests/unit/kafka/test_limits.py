@@ -13,8 +13,8 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.errors import Corrupt, Overloaded, Unavailable
 from woodpecker.kafka.backend.fetcher import BatchFetcher
+from woodpecker.kafka.batches import Connection, NewBatch
 from woodpecker.kafka.connection import frame_reader
-from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import write_request

@@ -12,7 +12,7 @@ from tests.seeds import seeds
 from tests.unit.kafka.service_kit import a_store
 from tests.unit.kafka.test_one_start import ARCHIVED_S, Topic
 
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.testing.virtual import on_virtual_time
 
 AGE_S = ARCHIVED_S + 30

@@ -12,7 +12,7 @@ from tests.unit.kafka.service_kit import a_store, batch, service_on
 from tests.unit.kafka.test_back_pressure import fill_the_disks, stall_the_bucket
 
 from woodpecker.errors import NotFound, OutOfRange
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.codec.kafka_records import CONTROL, Record, pack, read_head, unpack
 from woodpecker.streaming.codec.records import FEATURES

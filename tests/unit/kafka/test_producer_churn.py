@@ -12,9 +12,9 @@ from tests.unit.streaming.node.test_metrics import Collector
 
 from woodpecker.base.runtime.work_budget import TURN_WORK, WorkBudget
 from woodpecker.kafka.backend.lookup import LedPartitions
-from woodpecker.kafka.ports import Connection, KafkaRefusal
+from woodpecker.kafka.batches import Connection
 from woodpecker.kafka.wire import transaction_admin_api as admin_api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.observability.names import Gauge
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.records import VCHANNELS

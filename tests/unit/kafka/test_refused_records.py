@@ -10,8 +10,7 @@ from tests.unit.kafka.test_back_pressure import fill_the_disks
 from woodpecker.errors import Fenced
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.kafka.backend.refusals import refused
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.refusals import Refused

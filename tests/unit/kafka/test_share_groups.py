@@ -14,10 +14,9 @@ from tests.unit.kafka.test_permissions import two_users
 
 from woodpecker.kafka.api.configs import GROUP, OF_GROUP
 from woodpecker.kafka.groups import share_settings
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire import share_groups_api as api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.groups import share as share_groups

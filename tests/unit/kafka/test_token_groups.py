@@ -38,12 +38,16 @@ def pods():
 
 
 @pytest.fixture
-async def authorizer(people, pods, log):
-    for name in "tu":
-        await log.create(name, 1, {})
+async def authorizer(people, pods):
     async with people.authorizer(Rules(), others=[pods]) as found:
         found.follow(RULES)
         yield found
+
+
+@pytest.fixture(autouse=True)
+async def two_topics(listening):
+    for name in "tu":
+        await listening.context.topics.create(name, 1, {})
 
 
 async def topics(broker):

@@ -20,10 +20,9 @@ from tests.unit.kafka.versions_kit import in_any_version, topic_ids
 
 from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.connection import frame_reader
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.topic_ids import topic_id
 from woodpecker.kafka.wire import groups_api as groups
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import ForgottenTopic
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
 from woodpecker.streaming import requests

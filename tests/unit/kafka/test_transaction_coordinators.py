@@ -13,9 +13,8 @@ from tests.unit.kafka.txn_kit import GROUP, ID, Producer, a_cluster, a_producer,
 from tests.unit.streaming.node.test_metrics import Collector
 
 from woodpecker.kafka.backend.refusals import RETRIABLE
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import transaction_admin_api as admin_api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.txn import coordinator as rules

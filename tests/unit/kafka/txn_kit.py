@@ -13,8 +13,8 @@ from tests.unit.streaming.node.kit import Site
 
 from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.context import BrokerAddress
 from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.kafka.wire import groups_api, records_api
 from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.errors import Error

@@ -18,7 +18,7 @@ from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.kafka.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.moves import MOVE_MS

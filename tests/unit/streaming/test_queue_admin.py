@@ -12,8 +12,7 @@ from tests.unit.streaming.test_colon_names import service as service_with_ann
 from tests.unit.streaming.test_dead_letters import reject, send, two_members, when
 
 import woodpecker as wp
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.connection.calls import ask_owner

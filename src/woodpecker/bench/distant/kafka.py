@@ -20,9 +20,10 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.connection.connection import KafkaConnection
 from woodpecker.kafka.connection.session import KafkaConnectionState
-from woodpecker.kafka.context import BrokerAddress, RequestContext
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.oversized import PRODUCE

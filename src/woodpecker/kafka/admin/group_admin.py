@@ -14,7 +14,6 @@ from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOf
 from woodpecker.kafka.admin.cluster import Address, Admin, error_name
 from woodpecker.kafka.groups.share import SHARE
 from woodpecker.kafka.groups.subscriptions import CONSUMER, partitions_in, topics_in
-from woodpecker.kafka.ports import READ_COMMITTED
 from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire.consumer_groups_api import ConsumerDescribeRequest
 from woodpecker.kafka.wire.errors import Error
@@ -30,6 +29,7 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetFetchRequest,
 )
 from woodpecker.kafka.wire.records_api import (
+    READ_COMMITTED,
     FetchPartition,
     FetchRequest,
     FetchTopic,

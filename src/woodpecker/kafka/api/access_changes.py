@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.log.rules.store_errors import is_callers_fault
 from woodpecker.streaming.core.access.grants import Rules
 

@@ -8,9 +8,8 @@ from woodpecker.kafka.api.described_settings import OF_BROKER, OF_CLUSTER, descr
 from woodpecker.kafka.api.login import check, note, permissions_of
 from woodpecker.kafka.broker_settings import AUTO_CREATE, DEFAULTS, MAY_DELETE, NUMBERS
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, Setting, Type
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.access.permissions import Action
 

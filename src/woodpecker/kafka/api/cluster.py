@@ -5,7 +5,6 @@ from __future__ import annotations
 from woodpecker.kafka.api.login import check
 from woodpecker.kafka.api.operations import cluster_operations
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.replicas import Placement
 from woodpecker.kafka.wire.cluster_api import (
     ClusterBroker,
@@ -17,7 +16,7 @@ from woodpecker.kafka.wire.cluster_api import (
     LogDirPartition,
     LogDirTopic,
 )
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 
 BROKERS = 1  # the type of endpoint that is not a KRaft controller

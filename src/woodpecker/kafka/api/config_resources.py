@@ -5,13 +5,12 @@ from __future__ import annotations
 from woodpecker.kafka.api.configs import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from woodpecker.kafka.api.login import check
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.cluster_api import (
     ConfigResource,
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 
 TYPES = frozenset({TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP})

@@ -21,10 +21,9 @@ from woodpecker.kafka.api.topics import (
 )
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups import share_settings
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.replicas import check_copies, own_mode
 from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
     AlterConfigsResponse,
@@ -167,7 +166,7 @@ async def _configure(
     check(changes, topic.settings)
     # Tools send the stored values back unchanged.
     if changes.get(MIN_IN_SYNC) != topic.settings.get(MIN_IN_SYNC):
-        check_copies(context, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))
+        check_copies(context.has_one_disk, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))
     if MODE in topic.active and changes.get(MODE, "") is None:
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{MODE} {ONLY_AT_CREATION}, and not removed")
     if not validate_only:

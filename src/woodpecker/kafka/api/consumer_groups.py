@@ -27,8 +27,8 @@ from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat,
 from woodpecker.kafka.groups.locality import LeaderZones
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX
-from woodpecker.kafka.ports import KafkaRefusal, is_name
 from woodpecker.kafka.topics.topic_ids import topic_id, vcid_in
+from woodpecker.kafka.topics.values import is_name
 from woodpecker.kafka.wire.consumer_groups_api import (
     Assignment,
     ConsumerDescribeRequest,
@@ -41,7 +41,7 @@ from woodpecker.kafka.wire.consumer_groups_api import (
     NamedPartitions,
     TopicPartitions,
 )
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedTopic, Partition
 

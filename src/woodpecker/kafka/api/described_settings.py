@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from woodpecker.kafka.broker_settings import BrokerSettings
-from woodpecker.kafka.ports import Topic
 from woodpecker.kafka.topics.topic_settings import MAX_BYTES, SETTINGS, Setting, Type, caveats
+from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.channels.topic_attributes import RETENTION
 

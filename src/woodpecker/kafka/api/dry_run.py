@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.quotas import channels_problem, limited
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 

@@ -24,14 +24,17 @@ from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.kafka.api.login import check, is_admitted, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
+from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.batches import Fetched
 from woodpecker.kafka.connection.request_costs import kind_of_fetch
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch.fetch_session import FetchSession
 from woodpecker.kafka.fetch.idle_partitions import AtEnd, Watched
-from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition, Partitions
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import (
+    READ_COMMITTED,
     FetchPartition,
     FetchPartitionResponse,
     FetchRequest,
@@ -116,7 +119,7 @@ class _Limited(Struct):
     topic: _Topic
     position: int
     asked: FetchPartition
-    partition: Partition
+    partition: LedPartition
 
 
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
@@ -214,7 +217,7 @@ class _FetchPoll:
 
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
-        self._partitions: Partitions | TopicsById = context.partitions
+        self._partitions: LedPartitions | TopicsById = context.partitions
         self._cache = context.session.idle_partitions
         self._encoders = _encoders(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
@@ -488,13 +491,15 @@ class _FetchPoll:
         """Return how many more bytes the request allows for a partition."""
         return min(asked.partition_max_bytes - read.size_bytes, self._max_bytes - self._size)
 
-    def _newest_if_small(self, read: _Read, partition: Partition) -> Fetched | None:
+    def _newest_if_small(self, read: _Read, partition: LedPartition) -> Fetched | None:
         found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
         if found and self._size + len(found.batches[0].data) > self._context.memory.small_bytes:
             return None
         return found
 
-    async def _fetch_in_budget(self, read: _Read, partition: Partition, most_bytes: int) -> Fetched:
+    async def _fetch_in_budget(
+        self, read: _Read, partition: LedPartition, most_bytes: int
+    ) -> Fetched:
         """Continue to read one partition, or find nothing for lack of memory. Raises: KafkaRefusal."""
         memory, responses = self._context.memory, self._context.session.responses
         offset, line = read.next_offset, memory.responses
@@ -527,7 +532,7 @@ class _FetchPoll:
     def _left_ms(self) -> int:
         return int(max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS))
 
-    async def _fetch(self, offset: int, partition: Partition, most_bytes: int) -> Fetched | None:
+    async def _fetch(self, offset: int, partition: LedPartition, most_bytes: int) -> Fetched | None:
         """Read, or return None if the first batch needs more memory. Raises: KafkaRefusal."""
         pace, committed = self._context.session.pace, self._is_committed
         pace.admit, self._is_denied = self._admit, False

@@ -13,11 +13,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
 from woodpecker.kafka.api.refusals import LoggedRefusal
+from woodpecker.kafka.backend.topics import Topics
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, known_topics, topics_of
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember
-from woodpecker.kafka.ports import KafkaRefusal, Topics
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group as StoredGroup
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api import share_admin
@@ -12,14 +11,14 @@ from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, topic
 from woodpecker.kafka.api.login import check, note, permissions_of, refusal
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.coordinator import RunningGroup
 from woodpecker.kafka.groups.consumer import state_of
 from woodpecker.kafka.groups.share import SHARE, as_consumers
 from woodpecker.kafka.groups.subscriptions import CONSUMER, is_subscribed
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember, Phase
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import (
     DeletedGroup,
     DeleteGroupsRequest,
@@ -36,9 +35,6 @@ from woodpecker.kafka.wire.groups_api import (
 )
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group
-
-if TYPE_CHECKING:
-    from woodpecker.kafka.group_ports import GroupLog
 
 CLASSIC, DEAD = "classic", "Dead"
 NOT_FOUND_VERSION = 6  # from which DescribeGroups reports a missing group as an error
@@ -90,7 +86,7 @@ def _share_groups(context: RequestContext, access: GroupAccess) -> Iterator[List
                 )
 
 
-def _listed(name: str, running: RunningGroup | None, home: GroupLog) -> ListedGroup:
+def _listed(name: str, running: RunningGroup | None, home: LedGroupLog) -> ListedGroup:
     """Describe a group in a few words. One that is not running has no members."""
     if name in home.consumer_groups if running is None else running.uses_consumer_protocol:
         state = Phase.EMPTY if running is None else state_of(running.consumers)

@@ -14,9 +14,9 @@ from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt
 from woodpecker.kafka.api.refusals import batch_error_of
-from woodpecker.kafka.ports import BatchRules, KafkaRefusal
+from woodpecker.kafka.batches import BatchRules
 from woodpecker.kafka.topics.topic_settings import BEFORE_MS
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import (
     BadBatch,
     BatchHead,

@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING
 
 from woodpecker.base.host.sockets import is_loopback
 from woodpecker.base.security.scram import HASHES
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.backend.topics import Topics
 from woodpecker.kafka.connection.connection import HangUp, Last
-from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic, Topics
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER, OBJECTION, read_first
 from woodpecker.kafka.wire.session_api import (
     SaslAuthenticateRequest,
@@ -266,7 +268,7 @@ def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -
 
 async def open_partition(
     context: RequestContext, action: Action, topic: str, index: int
-) -> Partition:
+) -> LedPartition:
     """Check the client's permission and open the partition. Raises: KafkaRefusal."""
     check(context, action, topic)
     return await context.partitions.open(topic, index)

@@ -15,8 +15,7 @@ from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import (
     Coordinator,
     FindCoordinatorRequest,

@@ -12,9 +12,9 @@ from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.topics_by_id import visible_topics
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.topics.topic_ids import topic_id
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.groups_api import (
     FetchedGroup,
     FetchedOffset,

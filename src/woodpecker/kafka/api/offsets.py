@@ -8,10 +8,11 @@ from itertools import islice
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.kafka.api.login import note, open_partition
+from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal, Partition
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import (
+    READ_COMMITTED,
     DeleteRecordsPartition,
     DeleteRecordsPartitionResponse,
     DeleteRecordsRequest,
@@ -57,7 +58,7 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=answers))
 
     async def look_up(
-        one: tuple[str, Partition, ListOffsetsPartition, ListOffsetsPartitionResponse],
+        one: tuple[str, LedPartition, ListOffsetsPartition, ListOffsetsPartitionResponse],
     ) -> None:
         name, partition, asked, answer = one
         with _reporting(context, name, answer):
@@ -92,7 +93,7 @@ def _reporting(
 
 
 async def _fill(
-    answer: ListOffsetsPartitionResponse, partition: Partition, time_ms: int, *, committed: bool
+    answer: ListOffsetsPartitionResponse, partition: LedPartition, time_ms: int, *, committed: bool
 ) -> None:
     answer.leader_epoch = partition.leader_epoch
     found = None

@@ -14,9 +14,8 @@ from woodpecker.kafka.api.access_changes import change_rules, wait_until_known
 from woodpecker.kafka.api.login import about_users, check, note
 from woodpecker.kafka.connection.connection import Last
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import passwords_api as wire
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.permissions import Action

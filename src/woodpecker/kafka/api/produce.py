@@ -21,19 +21,14 @@ from woodpecker.kafka.api.inspection import RECORD_ERRORS_MAX_COUNT, FaultyRecor
 from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.api.topics_by_id import TopicsById, without_name
 from woodpecker.kafka.api.transactions import transactions_for
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.batches import BatchOutcome, NewBatch
 from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.connection.produce_calls import DURABLE, Envelope, ProduceCall
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.outcomes import BatchOutcome
-from woodpecker.kafka.ports import (
-    KafkaRefusal,
-    NewBatch,
-    Outcome,
-    Partition,
-    is_name,
-)
 from woodpecker.kafka.topics.topic_settings import MAX_BYTES
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import is_name
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.frames import write_response
 from woodpecker.kafka.wire.records_api import (
     ProducePartitionResponse,
@@ -72,7 +67,7 @@ PERMITTED_MAX_COUNT = 10_000  # topics, for each connection
 _IS_DONE, _ERROR = attrgetter("is_done"), attrgetter("error")
 
 # A batch's partition and header once it may be written, or else its refusal.
-_Prepared = tuple[Partition, BatchHead] | BatchOutcome
+_Prepared = tuple[LedPartition, BatchHead] | BatchOutcome
 
 
 class _Transaction(Struct, frozen=True):
@@ -168,7 +163,7 @@ class ProduceHandler:
             self._charge_share(call)
 
     async def _wait_for_quotas(
-        self, partitions: Sequence[Partition | None], batches: Sequence[bytes]
+        self, partitions: Sequence[LedPartition | None], batches: Sequence[bytes]
     ) -> bool:
         """Stall the connection until its shares cover the batches, and say if it had to ask.
 
@@ -212,7 +207,7 @@ class ProduceHandler:
 
     async def _open(
         self, name: tuple[str, int], head: BatchHead, by_id: TopicsById | None
-    ) -> Partition:
+    ) -> LedPartition:
         """Check the permission and open the partition. With ``by_id``, ``name`` has a topic's id.
 
         If that fails, later batches of the producer are refused until this one is retried.
@@ -249,7 +244,7 @@ class ProduceHandler:
     def _put_prepared(
         self, call: ProduceCall, names: Sequence[tuple[str, int]], prepared: Sequence[_Prepared],
         txn: _Transaction | KafkaRefusal | None = None,
-    ) -> list[Outcome]:  # fmt: skip
+    ) -> list[BatchOutcome]:  # fmt: skip
         """Give the batches to their partitions, or refuse them all if KafkaJS needs that [C772]."""
         is_undivided = len(names) > 1 and call.envelope.header.version <= UNDIVIDED_UNTIL_VERSION
         if is_undivided and (refusal := self._refusal_of_order(prepared)):
@@ -273,9 +268,9 @@ class ProduceHandler:
         return refusal
 
     def _put(
-        self, name: tuple[str, int], partition: Partition, data: bytes, head: BatchHead,
+        self, name: tuple[str, int], partition: LedPartition, data: bytes, head: BatchHead,
         txn: _Transaction | KafkaRefusal | None = None, *, is_checked: bool = False,
-    ) -> Outcome:  # fmt: skip
+    ) -> BatchOutcome:  # fmt: skip
         """Check a batch against its topic's settings, and give it to its partition."""
         try:
             rules = partition.rules
@@ -398,7 +393,7 @@ def _in_transaction(
     return structs.replace(batch, transactional_id=txn.name, verified=verified)
 
 
-async def _limited(context: RequestContext, topic: str, index: int) -> Partition | None:
+async def _limited(context: RequestContext, topic: str, index: int) -> LedPartition | None:
     """Return a partition of the request, if a quota may apply to its batch."""
     if login.refusal(context, Action.WRITE, topic) is None:
         # The batch gets the same refusal later, and the response reports it then.
@@ -407,7 +402,7 @@ async def _limited(context: RequestContext, topic: str, index: int) -> Partition
     return None
 
 
-def _is_over_quota(partitions: Sequence[Partition | None]) -> bool:
+def _is_over_quota(partitions: Sequence[LedPartition | None]) -> bool:
     is_over = False
     # Each is asked, because that also charges the batches that its log has gathered.
     for partition in partitions:
@@ -417,7 +412,7 @@ def _is_over_quota(partitions: Sequence[Partition | None]) -> bool:
 
 
 def _sizes_by_account(
-    partitions: Sequence[Partition | None], batches: Sequence[bytes]
+    partitions: Sequence[LedPartition | None], batches: Sequence[bytes]
 ) -> Counter[Account]:
     sizes = Counter[Account]()
     for partition, data in zip(partitions, batches, strict=True):
@@ -440,7 +435,7 @@ def _record_errors(indexes: Sequence[int], message: str | None) -> list[RecordEr
 
 
 def _full_response(
-    context: RequestContext, inspector: Inspector, call: ProduceCall, outcomes: list[Outcome]
+    context: RequestContext, inspector: Inspector, call: ProduceCall, outcomes: list[BatchOutcome]
 ) -> list[Part]:
     envelope = call.envelope
     topics: dict[str, list[ProducePartitionResponse]] = {}

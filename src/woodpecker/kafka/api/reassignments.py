@@ -12,10 +12,10 @@ from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.topics import TOPICS_AT_ONCE
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.topics.replicas import MAX_FACTOR, Placement, check_copies, own_mode
+from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire.cluster_api import TopicPartitions
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.replicas_api import (
     AlterReassignmentsRequest,
     AlterReassignmentsResponse,
@@ -69,7 +69,7 @@ async def alter(
         try:
             factor = _new_factor(topic, asked.partitions, placement, may_change=may_change)
             if factor is not None:
-                check_copies(context, own_mode(topic), factor)
+                check_copies(context.has_one_disk, own_mode(topic), factor)
                 await context.admin.set_replication_factor(topic.name, factor)
                 note(context, "change topic", topic.name)
         except KafkaRefusal as refused:

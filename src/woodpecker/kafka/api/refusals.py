@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import BadBatch, Defect
 
 # Java's consumer handles only a few errors in a Fetch and fails on any other (FetchCollector).

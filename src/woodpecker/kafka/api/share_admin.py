@@ -15,13 +15,13 @@ from woodpecker.kafka.api.group_access import (
 )
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.backend.queues import QueueProgress
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.share_coordinator import RunningShareGroup
-from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.share_ports import QueueProgress
 from woodpecker.kafka.topics.topic_ids import topic_id
+from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire import share_groups_api as api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.share import DeleteShareGroup

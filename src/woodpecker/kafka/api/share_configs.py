@@ -10,8 +10,7 @@ from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.share import as_consumers
 from woodpecker.kafka.groups.share_settings import OF_QUEUES
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 
 

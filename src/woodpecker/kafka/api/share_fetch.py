@@ -12,6 +12,8 @@ from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
+from woodpecker.kafka.backend.queues import ShareQueues
+from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.share_session import (
     Key,
@@ -19,11 +21,10 @@ from woodpecker.kafka.group_coordinator.share_session import (
     ShareSession,
     dispositions_of,
 )
-from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.share_ports import Queues, SharedPartition
 from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
+from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire import share_fetch_api as api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.grants import ANYBODY
 from woodpecker.streaming.core.access.permissions import Action
 
@@ -106,7 +107,7 @@ def _lock_ms(session: ShareSession) -> int:
     return min([one.lock_ms for one in session.attached.values()], default=0)
 
 
-async def _begin(context: RequestContext, request: Request) -> tuple[ShareSession, Queues]:
+async def _begin(context: RequestContext, request: Request) -> tuple[ShareSession, ShareQueues]:
     """Check a request, and open or continue its session. Raises: KafkaRefusal."""
     group, member, epoch = request.group_id or "", request.member_id, request.share_session_epoch
     queues = await queues_for(context, group, Action.USE_GROUP)
@@ -176,7 +177,7 @@ class _SharePoll:
         context: RequestContext,
         session: ShareSession,
         request: api.ShareFetchRequest,
-        queues: Queues,
+        queues: ShareQueues,
     ) -> None:
         self._context = context
         self._request = request
@@ -187,7 +188,7 @@ class _SharePoll:
         self._records_left = request.max_records
         self._max_bytes = max(min(request.max_bytes, ANSWER_MAX_BYTES), 1)
         self._size_bytes = 0
-        self._offered: list[SharedPartition] = []
+        self._offered: list[QueueWorker] = []
         self._changed = asyncio.Event()
 
     async def run(self) -> dict[Key, api.FetchedSharePartition]:
@@ -233,11 +234,11 @@ class _SharePoll:
         self._max_bytes = min(self._max_bytes, memory.portion_bytes)
         return True
 
-    def _reserved(self) -> SharedPartition | None:
+    def _reserved(self) -> QueueWorker | None:
         """Return the partition whose suspect the client must run alone, if there is one."""
         return next((one for one in self._session.attached.values() if one.is_reserved), None)
 
-    async def _poll(self, partitions: Sequence[SharedPartition]) -> None:
+    async def _poll(self, partitions: Sequence[QueueWorker]) -> None:
         min_bytes = max(self._request.min_bytes, 1)
         if (reserved := self._reserved()) is not None:
             partitions = [one for one in partitions if one is reserved]
@@ -270,7 +271,7 @@ class _SharePoll:
         while self._offered:
             self._offered.pop().withdraw()
 
-    def _usable(self) -> dict[Key, SharedPartition]:
+    def _usable(self) -> dict[Key, QueueWorker]:
         """Return the wanted partitions that may be read, and give the others their errors."""
         usable, allowed = {}, set()
         for key in self._session.wanted:

@@ -18,6 +18,7 @@ from woodpecker.kafka.api.group_access import (
 from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.share_coordinator import RunningShareGroup
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
@@ -25,16 +26,15 @@ from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
 from woodpecker.kafka.groups.share_settings import HEARTBEAT_MS, SESSION_MS, number_of
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Phase
-from woodpecker.kafka.ports import KafkaRefusal, is_name
-from woodpecker.kafka.share_ports import Queues
 from woodpecker.kafka.topics.topic_ids import topic_id
+from woodpecker.kafka.topics.values import is_name
 from woodpecker.kafka.wire.consumer_groups_api import (
     Assignment,
     NamedAssignment,
     NamedPartitions,
     TopicPartitions,
 )
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.share_groups_api import (
     DescribedShareGroup,
     DescribedShareMember,
@@ -60,8 +60,8 @@ _PASSING = (
 )
 
 
-async def queues_for(context: RequestContext, name: str, action: Action) -> Queues:
-    """Return the port for share groups if the client may do this to one. Raises: KafkaRefusal."""
+async def queues_for(context: RequestContext, name: str, action: Action) -> ShareQueues:
+    """Return the queues of share groups if the client may do this to one. Raises: KafkaRefusal."""
     if context.queues is None:
         raise LoggedRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no share groups")
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:

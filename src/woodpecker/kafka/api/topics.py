@@ -17,8 +17,7 @@ from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
 from woodpecker.kafka.api.operations import cluster_operations, topic_operations
 from woodpecker.kafka.connection.connection import HangUp
-from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
+from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.topics.replicas import (
     Placement,
@@ -28,7 +27,8 @@ from woodpecker.kafka.topics.replicas import (
     own_mode,
 )
 from woodpecker.kafka.topics.topic_ids import FOREIGN, topic_id, vcid_in
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import NAME_RULE, BrokerAddress, Topic, is_name
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.kafka.wire.topics_api import (
     Broker,
@@ -351,7 +351,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     try:
-        check_copies(context, mode, factor, settings.get(topic_settings.MIN_IN_SYNC))
+        check_copies(context.has_one_disk, mode, factor, settings.get(topic_settings.MIN_IN_SYNC))
     except KafkaRefusal as refused:
         # An application that creates its topics at every start must still learn that they exist.
         check(context, Action.CREATE, topic.name)

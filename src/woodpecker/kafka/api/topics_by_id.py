@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import note, refusal
+from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic
 from woodpecker.kafka.topics.topic_ids import FOREIGN, Identified, topic_id, vcid_in
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.permissions import Action
 
 IDENTIFIED_MAX_COUNT = 50_000
@@ -108,8 +109,8 @@ class TopicsById:
             raise KafkaRefusal(*found)
         return found
 
-    async def open(self, identity: str, index: int) -> Partition:
-        """Do what ``Partitions.open`` does, for a known id. Raises: KafkaRefusal."""
+    async def open(self, identity: str, index: int) -> LedPartition:
+        """Do what ``LedPartitions.open`` does, for a known id. Raises: KafkaRefusal."""
         context, topic = self._context, self.topic(identity)
         try:
             partition = await context.partitions.open(topic.name, index)

@@ -7,26 +7,23 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
+from woodpecker.kafka.backend.transactions import LedTransactions, ProducerState
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.topic_matching import matcher
-from woodpecker.kafka.ports import KafkaRefusal, ProducerState
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.encoded import Encoded
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.tables import Part, writer
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
-
-if TYPE_CHECKING:
-    from woodpecker.kafka.transaction_ports import Transactions
 
 AT_ONCE = 64  # partitions that share a proof of ownership
 PRODUCERS_A_STEP = 1_000
@@ -43,7 +40,7 @@ def _state_of(row: TransactionalId) -> str:
     return _STATES[row.phase][row.is_commit]
 
 
-def _back_end(context: RequestContext) -> Transactions:
+def _back_end(context: RequestContext) -> LedTransactions:
     if context.transactions is None:
         raise KafkaRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no transactions")
     return context.transactions

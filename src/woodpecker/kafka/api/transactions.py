@@ -8,18 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
 from woodpecker.kafka.api.group_access import check_newcomer
 from woodpecker.kafka.api.login import check, check_group, note, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
+from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.connection.connection import HangUp
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import transactions_api as wire
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Committed
@@ -29,9 +28,6 @@ from woodpecker.streaming.core.txn.coordinator import (
     Holder,
 )
 from woodpecker.streaming.core.txn.records import Participant
-
-if TYPE_CHECKING:
-    from woodpecker.kafka.transaction_ports import Transactions
 
 # From these versions on, a client knows the error PRODUCER_FENCED.
 INIT_FENCED_VERSION, FENCED_VERSION = 4, 2
@@ -49,7 +45,7 @@ _RETRIED = (
 
 async def transactions_for(
     context: RequestContext, transactional_id: str, action: Action = Action.USE_TRANSACTIONAL_ID
-) -> Transactions:
+) -> LedTransactions:
     """Return the back end, if the client may use this transactional id. Raises: KafkaRefusal.
 
     A grant to write to a topic also covers the id of the same name, so one grant on a prefix covers
@@ -189,7 +185,7 @@ async def _add_partitions(
 
 
 async def _locate(
-    context: RequestContext, transactions: Transactions, key: tuple[str, int]
+    context: RequestContext, transactions: LedTransactions, key: tuple[str, int]
 ) -> Participant | Error:
     """Return the partition as a participant, or why it cannot be one."""
     try:
@@ -256,7 +252,7 @@ class _NotMember(Exception):
 
 async def _commit(
     context: RequestContext,
-    transactions: Transactions,
+    transactions: LedTransactions,
     request: wire.TxnOffsetCommitRequest,
     offsets: Mapping[int, Committed],
 ) -> Error:

@@ -1,13 +1,12 @@
-"""Implements ``kafka.context.Administration``."""
+"""Serves Kafka's tools that administer the cluster."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from woodpecker.kafka.backend.topics import ChannelTopics
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.replicas import FACTOR
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.features import TOO_LOW_FOR_MODES
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import ChangeChannel
@@ -19,7 +18,10 @@ from woodpecker.streaming.requests.retention import (
 
 
 class ClusterAdministration:
-    """Passes changes to the coordinator, and measures the partitions of one node."""
+    """Passes changes to the coordinator, and measures the partitions of one node.
+
+    Requests to the coordinator can raise KafkaRefusal.
+    """
 
     def __init__(self, node: StreamingNode, topics: ChannelTopics) -> None:
         self._node = node

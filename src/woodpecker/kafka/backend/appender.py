@@ -16,8 +16,7 @@ from msgspec.structs import asdict
 from woodpecker.base.runtime.tasks import TaskSet
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
-from woodpecker.kafka.outcomes import BatchOutcome
-from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.kafka.batches import BatchOutcome, Connection, NewBatch
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
 from woodpecker.streaming.core.offsets import comes_after

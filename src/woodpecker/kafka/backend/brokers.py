@@ -11,7 +11,7 @@ from dataclasses import replace
 from woodpecker.base.runtime.shared import SharedQuestions
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Conflict, WoodpeckerError
-from woodpecker.kafka.context import BrokerAddress
+from woodpecker.kafka.topics.values import BrokerAddress
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.client.environment import Environment
@@ -37,7 +37,7 @@ _log = logging.getLogger("woodpecker.kafka")
 
 
 class BrokerList:
-    """Lists the live brokers for Kafka clients. It implements the ``Brokers`` port.
+    """Lists the live brokers for Kafka clients.
 
     Each member gets its broker id once. A request waits for a refresh if the list is older than
     ``FRESH_MS``, because members must agree: librdkafka drops a broker that a response omits, and a

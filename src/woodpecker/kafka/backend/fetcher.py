@@ -20,7 +20,7 @@ from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.catch_up import CatchUpPace
 from woodpecker.kafka.backend.native import packing
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.ports import StoredBatch
+from woodpecker.kafka.batches import StoredBatch
 from woodpecker.streaming.codec.kafka_markers import commit_marker
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records

@@ -1,4 +1,4 @@
-"""What the partitions of one log have in common. Implements ``kafka.ports.PartitionLog``."""
+"""What the partitions of one log have in common."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ class LogState:
         self._changes = 0
 
     def revision(self) -> object:
-        """See ``PartitionLog``."""
+        """Return a value that changes when partitions may have changed without calling watchers.
+
+        That happens when the log is trimmed, records expire or the leader stops.
+        """
         leader = self._leader
         return leader.refusal or (leader.earliest, leader.topic_settings.revision, self._changes)
 
     def check_ownership(self) -> None:
-        """See ``PartitionLog``."""
+        """Make a leader that was replaced find that out soon, as an empty fetch does."""
         if self._leader.refusal is None:
             self._leader.check_ownership_if_stale()
 

@@ -1,4 +1,4 @@
-"""Finds partitions by topic name and index. Implements ``kafka.ports.Partitions``."""
+"""Finds partitions by topic name and index."""
 
 from __future__ import annotations
 
@@ -12,8 +12,7 @@ from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.log.rules.ids import check_name
 from woodpecker.streaming.core import records, refusals
 from woodpecker.streaming.core.channels.leader_epochs import LeaderEpochs, epochs_of
@@ -63,7 +62,15 @@ class _Known:
 
 
 class LedPartitions:
-    """Opens and caches the partitions that this node leads, on one event loop."""
+    """Opens and caches the partitions that this node leads, on one event loop.
+
+    Attributes:
+        current: The open partitions, by topic and index. It is always the same mapping. A partition
+            leaves it as soon as it moves or is deleted, or its settings or quotas change, and
+            ``open`` puts it back.
+        slowed: The logs that throttle some partitions without a quota. It is always the same
+            collection.
+    """
 
     def __init__(self, node: StreamingNode, settings: BrokerSettings = DEFAULTS) -> None:
         self._max_bytes = settings.batch_max_bytes
@@ -79,16 +86,24 @@ class LedPartitions:
 
     @property
     def borrowed_bytes(self) -> int:
-        """The memory that the logs of the open partitions have borrowed for their windows."""
+        """How many more bytes than usual the logs keep in flight, to fill the link to a bucket.
+
+        The process's memory budget has granted them, so connections may hold as much more.
+        """
         return sum(led.leader.borrowed_bytes for led in self._led.values())
 
     @property
     def writes_objects(self) -> bool:
-        """Whether the log of any open partition is in mode ``object``."""
+        """Whether any of the logs is in mode ``object``, which needs many bytes in flight."""
         return any(led.leader.writes_objects for led in self._led.values())
 
     async def open(self, topic: str, index: int) -> LedPartition:
-        """Return the partition if this node leads it. Raises: KafkaRefusal."""
+        """Return the partition if this member leads it. A known one is returned without waiting.
+
+        Raises:
+            KafkaRefusal: NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE, or UNKNOWN_TOPIC_OR_PARTITION if
+                the stored metadata has no such partition.
+        """
         if (partition := self.current.get((topic, index))) is not None:
             return partition
         try:

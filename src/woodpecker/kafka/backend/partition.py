@@ -1,4 +1,4 @@
-"""Serves a channel as a Kafka partition. Implements ``kafka.ports.Partition``."""
+"""Serves a channel as a Kafka partition."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender, Sent
@@ -15,18 +16,16 @@ from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.views import PartitionView
-from woodpecker.kafka.ports import (
+from woodpecker.kafka.batches import (
+    BatchOutcome,
     BatchRules,
     Connection,
     Fetched,
-    KafkaRefusal,
     NewBatch,
-    Outcome,
     StoredBatch,
-    TimedOffset,
 )
 from woodpecker.kafka.topics.topic_settings import batch_rules
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.kafka_records import BatchHead, OpenBatch, read_head, valid_time
 from woodpecker.streaming.codec.slices import Entry
@@ -59,8 +58,25 @@ T = TypeVar("T")
 _log = logging.getLogger("woodpecker.kafka")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TimedOffset:
+    """Identifies a record that was found by its timestamp."""
+
+    offset: int
+    time_ms: int
+    leader_epoch: int
+
+
 class LedPartition:
-    """Writes and reads one channel as a partition, during one term and on one event loop."""
+    """Writes and reads one channel as a partition, during one term and on one event loop.
+
+    Requests can raise KafkaRefusal with NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or
+    UNKNOWN_TOPIC_OR_PARTITION.
+
+    Attributes:
+        log: The log that holds this partition.
+        start: The durable log start offset, which may be too low after a trim of the log.
+    """
 
     def __init__(
         self,
@@ -134,11 +150,20 @@ class LedPartition:
 
     @property
     def end(self) -> int:
-        """The high watermark, without a proof of ownership."""
+        """The high watermark without a proof of ownership, which is enough for lag and metrics."""
         return self._view.end
 
-    def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
-        """Append a batch. The outcome is its base offset, once it is durable."""
+    def produce(self, batch: NewBatch, connection: Connection) -> BatchOutcome:
+        """Append a batch. The outcome is its base offset, once the batch is durable.
+
+        A duplicate gets the offset of the original [C4]. Batches are written in the order of the
+        calls, and nothing is awaited before this returns. Each unresolved call holds its batch in
+        memory, so the caller must limit them for each connection.
+
+        Raises:
+            KafkaRefusal: When the outcome is awaited, with OUT_OF_ORDER_SEQUENCE_NUMBER,
+                INVALID_PRODUCER_EPOCH, INVALID_TIMESTAMP, MESSAGE_TOO_LARGE or REQUEST_TIMED_OUT.
+        """
         size_bytes = len(batch.data)
         for account in self.accounts:
             account.spare_bytes -= size_bytes
@@ -156,7 +181,11 @@ class LedPartition:
         return sent
 
     def check_order(self, head: BatchHead, connection: Connection) -> None:
-        """Refuse a batch now if ``produce`` would for its order [C770]. Raises: KafkaRefusal."""
+        """Refuse a batch now if ``produce`` would, because it may overtake an older one [C770].
+
+        Raises:
+            KafkaRefusal: LEADER_NOT_AVAILABLE. The retry of the producer's oldest batch passes.
+        """
         records = Records(
             count=head.count, size_bytes=0, newest_ms=-1,
             producer=head.producer_id, epoch=head.producer_epoch, sequence=head.sequence,
@@ -175,11 +204,17 @@ class LedPartition:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the log is so far behind that no more batches should be produced for now."""
+        """Whether the log is so far behind that the caller should keep further batches for now.
+
+        ``produce`` would accept them, but could not drop them when their client gives up.
+        """
         return self._leader.rate.mode is _REJECT and self._leader.refusal is None
 
     def is_over_quota(self) -> bool:
-        """Return whether the next batch may have to wait because of quotas."""
+        """Return whether the next batch may have to wait because of the quotas in ``accounts``.
+
+        ``produce`` refuses nothing for a rate, because some producers would retry out of order.
+        """
         for account in self.accounts:
             if account.spare_bytes <= 0:
                 # A batch is charged to its quotas only when it is written.
@@ -188,7 +223,7 @@ class LedPartition:
         return False
 
     def read_rates(self) -> Rates:
-        """Return the quotas on reading that apply now."""
+        """Return the quotas on reading that apply now. ``fetch`` leaves them to its caller."""
         rates = self._leader.read_rates(self.vcid)
         # A deleted partition must get its error at once.
         return rates if rates and self._sequenced.has_partition(self.vcid) else ()
@@ -200,7 +235,10 @@ class LedPartition:
         return Fetched(batches=(), start=start, end=self._view.end, first_open=first_open)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
-        """Call ``on_more`` when the partition has changed or the leader's term has ended."""
+        """Call ``on_more`` when there is more to fetch, and return a function that stops the calls.
+
+        It is also called after a deletion, a change of retention, and the end of the leader's term.
+        """
         return self._view.watch(on_more)
 
     def close(self) -> None:
@@ -212,7 +250,7 @@ class LedPartition:
         return self._fetcher.is_near_end(offset, most_bytes)
 
     def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
-        """Return what ``fetch`` would if that is just the last batch, and all else is as usual."""
+        """Return what ``fetch`` would at half its cost, or None unless that is just the last batch."""
         leader, vcid = self._leader, self.vcid
         batch = self._fetcher.newest(offset, committed=committed)
         if batch is None or leader.refusal is not None or not self._sequenced.has_partition(vcid):
@@ -227,7 +265,17 @@ class LedPartition:
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
         *, committed: bool = False,
     ) -> Fetched:  # fmt: skip
-        """Return batches, starting with the first at or after ``offset``. Raises: KafkaRefusal."""
+        """Return up to ``max_bytes`` of batches, starting with the one that holds ``offset``.
+
+        The first batch is returned even if it is larger. At the end of the partition the result is
+        empty and comes at once. ``wait_ms`` only limits the search for older data in the log. If it
+        runs out, the result is empty and the next fetch resumes the search. The result is also
+        empty if ``pace`` lets the client's other partitions catch up first. With ``committed`` it
+        ends at the last stable offset and leaves out aborted batches.
+
+        Raises:
+            KafkaRefusal: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
+        """
         return await self._as_leader(
             partial(self._fetch, offset, max_bytes, wait_ms, pace, committed=committed)
         )
@@ -262,7 +310,7 @@ class LedPartition:
         )  # fmt: skip
 
     def count_delivered(self, messages: int, size_bytes: int) -> None:
-        """Count in the metrics what has been sent to a consumer."""
+        """Count in the metrics what was fetched and has then been sent to a consumer."""
         self._leader.counts.delivered(self.vcid, messages, size_bytes)
 
     def _first_open(self, start: int) -> int | None:
@@ -301,7 +349,7 @@ class LedPartition:
         return (await exact_start(self._leader, self.vcid)).offset
 
     async def start_offset(self) -> int:
-        """Return the first retained offset. Raises: KafkaRefusal."""
+        """Return the log start offset, which is the first offset that is retained."""
         return await self._as_leader(self._start)
 
     async def end_offset(self, *, committed: bool = False) -> int:
@@ -317,15 +365,27 @@ class LedPartition:
         return end
 
     async def find_time(self, time_ms: int, *, committed: bool = False) -> TimedOffset | None:
-        """Return the first record with that create time or a later one. Raises: KafkaRefusal."""
+        """Return the first retained record whose create time is ``time_ms`` or later.
+
+        With ``committed``, only the records count that a fetch with ``committed`` returns.
+
+        Raises:
+            KafkaRefusal: CORRUPT_MESSAGE.
+        """
         return await self._as_leader(lambda: self._find_time(time_ms, committed=committed))
 
     async def find_newest(self, *, committed: bool = False) -> TimedOffset | None:
-        """Return the first record with the highest create time. Raises: KafkaRefusal."""
+        """Return the first retained record with the highest create time. See ``find_time``."""
         return await self._as_leader(lambda: self._find_newest(committed=committed))
 
     async def delete_records(self, before: int) -> int:
-        """Remove the records below ``before`` and return the new log start. Raises: KafkaRefusal."""
+        """Hide all records below ``before`` and return the new log start offset.
+
+        A value of -1 stands for the high watermark.
+
+        Raises:
+            KafkaRefusal: OFFSET_OUT_OF_RANGE.
+        """
         return await self._as_leader(lambda: self._delete_records(before))
 
     # --- internals ---

@@ -1,4 +1,7 @@
-"""Reaches the queues and settings of share groups. Implements ``kafka.share_ports.Queues``."""
+"""Reaches the queues and settings of share groups.
+
+A share group reads each partition through the work queue that has the group's name.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Mapping
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.waves import in_waves
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.groups import LedGroups
@@ -23,9 +27,8 @@ from woodpecker.kafka.groups.share_settings import (
     READ_COMMITTED,
     value_of,
 )
-from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.share_ports import QueueProgress
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
@@ -49,8 +52,21 @@ PARTITIONS_AT_ONCE, TOPICS_AT_ONCE = 64, 16
 Reply = TypeVar("Reply")
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueProgress:
+    """Has a queue's first unfinished offset, and counts its unfinished offsets and its workers."""
+
+    start: int
+    lag: int
+    workers: int
+
+
 class ShareQueues:
-    """Sends each request about a topic's queues to the leaders of its partitions, on one event loop."""
+    """Sends each request about a topic's queues to the leaders of its partitions, on one event loop.
+
+    Every method can raise KafkaRefusal. ``vcid`` is that of the topic's partition 0, so that a topic
+    that was recreated meanwhile is reported as UNKNOWN_TOPIC_OR_PARTITION.
+    """
 
     def __init__(
         self,
@@ -124,7 +140,11 @@ class ShareQueues:
         starts: Mapping[int, int],
         settings: Mapping[str, str],
     ) -> None:
-        """Create the queues that are missing, and apply ``settings`` to all of them."""
+        """Create the queues that are missing, and apply ``settings`` to all of them.
+
+        Args:
+            starts: Where a new queue begins in each partition: EARLIEST, LATEST or at a time.
+        """
         given = _of_queue(settings)
         initial = await self._settings_for_new(group, topic, vcid) | given
 
@@ -179,7 +199,10 @@ class ShareQueues:
         await self._in_partitions(topic, vcid, remove, range(1, MOST_PARTITIONS))
 
     async def attach(self, group: str, topic: str, index: int, vcid: int) -> QueueWorker:
-        """Become a worker of the group's queue in a partition that this member leads."""
+        """Become a worker of the group's queue in a partition that this member leads.
+
+        Here ``vcid`` is that of the partition itself.
+        """
         partition = await self._partitions.open(topic, index)
         if partition.vcid != vcid:
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_ID, f"topic {topic!r} was deleted")

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.access.quotas import QUOTA
 from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import (

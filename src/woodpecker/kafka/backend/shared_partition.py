@@ -1,4 +1,4 @@
-"""Makes a share session a worker of a queue. Implements ``share_ports.SharedPartition``."""
+"""Makes a share session a worker of a queue."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.refusals import refused
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.share_ports import Taken
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.codec.kafka_records import head_with
@@ -32,8 +31,22 @@ def _ignore(_count: int, _size_bytes: int) -> None:
     pass
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Taken:
+    """Has record batches, and those of their offsets that are locked for the client, in order."""
+
+    records: Sequence[Part]
+    acquired: Sequence[AcquiredRecords]
+
+
 class QueueWorker:
-    """Collects the messages that a queue locks for one session, as Kafka's record batches."""
+    """Collects the messages that a queue locks for one session, as Kafka's record batches.
+
+    It holds the session's locks in one partition, during one term of its leader.
+
+    Attributes:
+        ended: Why it can no longer be used.
+    """
 
     def __init__(
         self, leader: PchannelLeader, queue: Queue, topic: str, epochs: LeaderEpochs
@@ -68,7 +81,11 @@ class QueueWorker:
     def offer(
         self, count: int, size_bytes: int, on_change: Callable[[int, int], None], *, is_first: bool
     ) -> None:
-        """Lock up to so many messages, now or when they come."""
+        """Lock up to so many messages, now or when they come.
+
+        ``on_change`` gets their number and the room that they use up, or zeros if the partition has
+        ended. With ``is_first``, the response is empty, and its first batch may exceed the size.
+        """
         self._on_change, self._offered_bytes = on_change, size_bytes
         if self.ended is None:
             self._worker.may_overdraw = is_first
@@ -87,7 +104,11 @@ class QueueWorker:
             self._worker.settle(Disposition.RELEASE, [(one.first, one.end) for one in unsent])
 
     def take(self, *, whole_batches: bool, is_only: bool) -> Taken | None:
-        """Return the messages that were locked since the last call, if there are any."""
+        """Return the messages that were locked since the last call, if there are any.
+
+        With ``whole_batches``, the rest of the last record batch is locked too. ``is_only`` says
+        that the session holds nothing in other partitions.
+        """
         if not self._handouts:
             self._leader.check_ownership_if_stale()
             return None
@@ -121,7 +142,11 @@ class QueueWorker:
     def settle(
         self, dispositions: Mapping[Disposition, Sequence[Range]]
     ) -> asyncio.Future[KafkaRefusal | None]:
-        """Apply all acknowledgements or none, and return their outcome. Raises: KafkaRefusal."""
+        """Apply all acknowledgements or none. The future has None once they are durable.
+
+        Raises:
+            KafkaRefusal: INVALID_RECORD_STATE if the client lacks a lock, or the reason in ``ended``.
+        """
         if self.ended is not None:
             raise self.ended
         if not self._worker.holds(merged(chain.from_iterable(dispositions.values()))):
@@ -145,7 +170,7 @@ class QueueWorker:
         return outcome
 
     def close(self, *, is_clean: bool) -> None:
-        """Return all messages that the client holds."""
+        """Return all messages that the client holds. ``is_clean``: the client is still alive."""
         self.ended = self.ended or KafkaRefusal(
             Error.SHARE_SESSION_NOT_FOUND, "the session has ended"
         )

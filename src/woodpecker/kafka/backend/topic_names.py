@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from woodpecker.kafka.ports import Topics
+from woodpecker.kafka.backend.topics import Topics
 
 DELETED = ""
 SPARE_NAMES = 10_000

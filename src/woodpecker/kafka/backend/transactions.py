@@ -1,17 +1,16 @@
-"""Runs Kafka's transactions on the streaming node. Implements ``kafka.txn_ports.Transactions``."""
+"""Runs Kafka's transactions on the streaming node."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
-from woodpecker.kafka.ports import KafkaRefusal, ProducerState
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import SEQUENCES
@@ -26,15 +25,37 @@ from woodpecker.streaming.node.txn import participant
 from woodpecker.streaming.node.txn.coordinator import TxnCoordinator
 from woodpecker.streaming.node.txn.writing import prove
 
-if TYPE_CHECKING:
-    from woodpecker.kafka.transaction_ports import Guard
-
 # An outdated location costs one more write in each transaction (``verify_write``), and nothing else.
 LOCATED_MS = 60_000.0
 
+Guard = Callable[[], None]
+"""Is called in the step that writes, and may raise to prevent the write."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProducerState:
+    """Describes an idempotent producer in one partition.
+
+    Attributes:
+        last_ms: When its last batch arrived.
+        open_offset: The first offset of its open transaction there, or -1.
+    """
+
+    producer: int
+    epoch: int
+    last_sequence: int
+    last_ms: int
+    open_offset: int
+
 
 class LedTransactions:
-    """Translates between the Kafka broker and the node's transactions, on one event loop."""
+    """Translates between the Kafka broker and the node's transactions, on one event loop.
+
+    Changes are durable when a method returns. Methods can raise KafkaRefusal with
+    NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT, after which a retry is safe.
+    Those that take a ``Holder`` can also raise INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING,
+    INVALID_TXN_STATE and CONCURRENT_TRANSACTIONS.
+    """
 
     def __init__(self, node: StreamingNode, partitions: LedPartitions) -> None:
         self._node = node
@@ -53,7 +74,11 @@ class LedTransactions:
             return await coordinator.init_producer(who, timeout_ms)
 
     async def locate(self, topic: str, index: int) -> Participant:
-        """Return a partition as a participant, as of at most a minute ago."""
+        """Return a partition as a participant, as of at most a minute ago.
+
+        Raises:
+            KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION.
+        """
         is_recent = self._node.catalog.age_ms < LOCATED_MS
         with _TRANSLATED:
             found = await self._partitions.channel(topic, index, lambda _: is_recent)
@@ -79,7 +104,10 @@ class LedTransactions:
     async def verify(
         self, who: Holder, partitions: Sequence[tuple[str, int]]
     ) -> Mapping[int, Verified | Refusal]:
-        """Check with the coordinator those of the partitions that need it [C68]."""
+        """Check with the coordinator those of the partitions that need it [C68].
+
+        Return its answer by vcid. This raises nothing, and ignores partitions that are not led here.
+        """
         first: dict[Participant, PchannelLeader] = {}
         for topic, index in partitions:
             # The batch gets the same refusal later, and the response reports it then.
@@ -117,7 +145,10 @@ class LedTransactions:
         return found
 
     async def find(self, ids: Sequence[str]) -> Mapping[str, TransactionalId | KafkaRefusal | None]:
-        """Return the row of each id, with one proof of ownership for each log."""
+        """Return for each id its row, None if it has none, or why this member cannot tell.
+
+        This costs one proof of ownership for each log.
+        """
         found: dict[str, TransactionalId | KafkaRefusal | None] = {}
         rows: dict[TxnCoordinator, Mapping[str, TransactionalId]] = {}
         for name in ids:
@@ -134,7 +165,10 @@ class LedTransactions:
     async def producers(
         self, partitions: Sequence[tuple[str, int]]
     ) -> Mapping[tuple[str, int], Sequence[ProducerState] | KafkaRefusal]:
-        """Return the producers of each partition, with one proof of ownership for each log."""
+        """Return for each partition its producers, or why this member cannot tell.
+
+        This costs one proof of ownership for each log.
+        """
         found: dict[tuple[str, int], Sequence[ProducerState] | KafkaRefusal] = {}
         by_leader: dict[PchannelLeader, dict[int, tuple[str, int]]] = {}
         for key in partitions:
@@ -156,7 +190,13 @@ class LedTransactions:
     async def abort_in(
         self, topic: str, index: int, producer: tuple[int, int], check: Callable[[str], None]
     ) -> str:
-        """Abort the whole transaction that a producer has open in a partition."""
+        """Abort the whole transaction that a producer id and epoch have open in a partition.
+
+        ``check`` gets the transactional id first, and may raise. Return that id.
+
+        Raises:
+            KafkaRefusal: INVALID_TXN_STATE if none is open, or if it has committed.
+        """
         leader, vcid = await self._open(topic, index)
         txn = leader.sequenced.open_transaction(vcid, producer[0])
         with _TRANSLATED:

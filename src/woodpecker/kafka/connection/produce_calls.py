@@ -12,7 +12,8 @@ from functools import partial
 
 from msgspec import Struct
 
-from woodpecker.kafka.ports import Outcome, Partition
+from woodpecker.kafka.backend.partition import LedPartition
+from woodpecker.kafka.batches import BatchOutcome
 from woodpecker.kafka.wire.frames import SIZE, Request, read_request, write_response
 from woodpecker.kafka.wire.oversized import TOPIC_ID_VERSION
 from woodpecker.kafka.wire.records_api import (
@@ -82,8 +83,8 @@ class ProduceCall(Struct, eq=False):
     correlation: int
     batches: list[bytes]
     size: int
-    partitions: Sequence[Partition | None] = ()
-    outcomes: list[Outcome] | None = None
+    partitions: Sequence[LedPartition | None] = ()
+    outcomes: list[BatchOutcome] | None = None
     throttle_ms: int = 0
     sound_count: int = 0
 

@@ -62,7 +62,7 @@ class RequestShares:
     """Keeps the sum of what the connections hold, and counts it in the budget of the process.
 
     Args:
-        borrowed_bytes, writes_objects: Return those attributes of ``Partitions``.
+        borrowed_bytes, writes_objects: Return those attributes of ``LedPartitions``.
     """
 
     def __init__(

@@ -10,6 +10,7 @@ from typing import Any
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.kafka.backend.catch_up import CatchUpPace
+from woodpecker.kafka.batches import Connection
 from woodpecker.kafka.connection.response_memory import ResponseMemory
 from woodpecker.kafka.connection.running_changes import RunningChanges
 from woodpecker.kafka.fetch.empty_answer import EmptyAnswer
@@ -18,7 +19,6 @@ from woodpecker.kafka.fetch.idle_partitions import IdlePartitions
 from woodpecker.kafka.fetch.read_turns import ReadTurns
 from woodpecker.kafka.group_coordinator.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.group_coordinator.share_session import NO_SESSION, ShareSession
-from woodpecker.kafka.ports import Connection
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 from woodpecker.streaming.node.memory import MemoryBudget
 

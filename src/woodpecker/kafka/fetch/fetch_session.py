@@ -14,9 +14,8 @@ from itertools import compress, count
 from operator import attrgetter, ne
 from typing import cast
 
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.encoded import Rows
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
 
 NEW_EPOCH, NO_EPOCH = 0, -1  # a full request that starts a session, and one without a session

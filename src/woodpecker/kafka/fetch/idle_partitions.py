@@ -5,7 +5,7 @@ request for a partition that is at its end is mapped to the encoded response, so
 costs one lookup in a dict. So does a whole topic, if all its partitions are idle.
 
 Three things can make an entry wrong. A change of the partition calls its watcher, which drops the
-entry. A change of its whole log shows in ``PartitionLog.revision``, which ``revalidate`` compares.
+entry. A change of its whole log shows in ``LogState.revision``, which ``revalidate`` compares.
 A topic's entry also stands for the permission to read it, so ``revalidate`` drops all topics when the
 rules of access or the login have changed.
 """
@@ -19,7 +19,8 @@ from operator import methodcaller
 
 from msgspec import Struct
 
-from woodpecker.kafka.ports import Partition, PartitionLog
+from woodpecker.kafka.backend.log_state import LogState
+from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.streaming.core.access.grants import Rules
 
 OWNERSHIP_MS = 1_000  # how often a log is told that its partitions are served from this cache
@@ -64,7 +65,7 @@ class Watched(Struct, eq=False):
     """
 
     topic: str
-    partition: Partition
+    partition: LedPartition
     unwatch: Callable[[], None] = lambda: None
     is_current: bool = True
     at_end: AtEnd | None = None
@@ -93,7 +94,7 @@ class IdlePartitions:
         self._topic_keys: dict[str, bytes] = {}
         self._rules: Rules | None = None
         self._login: object = None
-        self._revisions: dict[PartitionLog, object] = {}
+        self._revisions: dict[LogState, object] = {}
         self._form: object = None
         self._ownership_ms = 0.0
         self._is_closed = False
@@ -124,7 +125,7 @@ class IdlePartitions:
         """Forget everything if a log has changed. Call this only between requests."""
         self.revalidate(self._rules, self._login)
 
-    def watch(self, topic: str, index: int, partition: Partition) -> Watched:
+    def watch(self, topic: str, index: int, partition: LedPartition) -> Watched:
         """Start watching a partition. Call this before reading it, so that no change is missed."""
         watched = self.watched.get((topic, index))
         if watched is not None and watched.partition is partition:

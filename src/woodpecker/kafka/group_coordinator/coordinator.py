@@ -9,11 +9,11 @@ import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import TaskSet
+from woodpecker.kafka.backend.groups import LedGroupLog, LedGroups
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.group_coordinator.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.group_coordinator.topic_matching import pattern_matches
@@ -38,12 +38,8 @@ from woodpecker.kafka.groups.values import (
     may_commit,
     restored,
 )
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.groups.members import MemberRecord, RemoveMember, member_records
-
-if TYPE_CHECKING:
-    from woodpecker.kafka.group_ports import GroupLog, Groups
 
 SWEEP_COUNT = 1000
 # Other clients get a turn after each step, and after so many replies.
@@ -87,7 +83,7 @@ class RunningGroup:
     """
 
     def __init__(
-        self, name: str, log: GroupLog, runtime: Runtime, settings: BrokerSettings
+        self, name: str, log: LedGroupLog, runtime: Runtime, settings: BrokerSettings
     ) -> None:
         self.name = name
         self.log = log
@@ -426,12 +422,12 @@ class GroupCoordinator:
     """Runs all consumer groups that this member coordinates. Call ``start``, then ``close``."""
 
     def __init__(
-        self, runtime: Runtime, groups: Groups, settings: BrokerSettings = DEFAULTS
+        self, runtime: Runtime, groups: LedGroups, settings: BrokerSettings = DEFAULTS
     ) -> None:
         self._runtime = runtime
         self._groups = groups
         self._settings = settings
-        self._homes: dict[GroupLog, dict[str, RunningGroup]] = {}
+        self._homes: dict[LedGroupLog, dict[str, RunningGroup]] = {}
         self._tasks = TaskSet(runtime)
         self._sweep_at = SWEEP_COUNT
         self._unwatch: Callable[[], None] = lambda: None
@@ -464,13 +460,13 @@ class GroupCoordinator:
                 del running[name]
             self._sweep_at = max(SWEEP_COUNT, 2 * len(running))
 
-    def all(self) -> Iterator[tuple[str, RunningGroup | None, GroupLog]]:
+    def all(self) -> Iterator[tuple[str, RunningGroup | None, LedGroupLog]]:
         """Yield the name, the running group (None until needed) and the log of each local group."""
         for home, running in self._homes.items():
             for name in sorted({*home.groups, *running}):
                 yield name, running.get(name), home
 
-    def logs(self) -> list[GroupLog]:
+    def logs(self) -> list[LedGroupLog]:
         """Return the group logs that this member leads."""
         return list(self._homes)
 
@@ -480,7 +476,7 @@ class GroupCoordinator:
             if name in running and not running[name].is_running:
                 del running[name]
 
-    def _take_up(self, home: GroupLog) -> None:
+    def _take_up(self, home: LedGroupLog) -> None:
         self._homes.setdefault(home, {})
         for name, known in home.groups.items():
             if known.generation is not None and known.generation.members:
@@ -490,11 +486,11 @@ class GroupCoordinator:
                 self.find(name)
         self._tasks.spawn(self._until_ended(home), "kafka groups' home")
 
-    async def _until_ended(self, home: GroupLog) -> None:
+    async def _until_ended(self, home: LedGroupLog) -> None:
         await home.ended()
         self._end(home)
 
-    def _end(self, home: GroupLog) -> None:
+    def _end(self, home: LedGroupLog) -> None:
         refused = KafkaRefusal(
             Error.NOT_LEADER_OR_FOLLOWER, "another member coordinates this group now"
         )

@@ -6,23 +6,20 @@ import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.kafka.backend.groups import LedGroupLog
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.groups.share import as_consumers, starts_of
 from woodpecker.kafka.groups.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.kafka.groups.values import LiveGroup
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.share_ports import Queues
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
 from woodpecker.streaming.core.groups.records import Group as StoredGroup
 from woodpecker.streaming.core.groups.share import SetSharedTopic, SharedTopic, ShareGroup
-
-if TYPE_CHECKING:
-    from woodpecker.kafka.group_ports import ShareLog
 
 # Somebody may delete a queue natively, so the coordinator opens the queues again now and then.
 REOPEN_MS = 60_000
@@ -83,7 +80,7 @@ class ShareStates:
     """Keeps the state of each share group for as long as this member leads its log."""
 
     def __init__(self) -> None:
-        self._by_log: WeakKeyDictionary[ShareLog, dict[str, ShareState]] = WeakKeyDictionary()
+        self._by_log: WeakKeyDictionary[LedGroupLog, dict[str, ShareState]] = WeakKeyDictionary()
         self._sweep_at_ms = 0.0
 
     def expire(self, now_ms: float) -> None:
@@ -94,7 +91,7 @@ class ShareStates:
                 for state in states.values():
                     state.expire(now_ms)
 
-    def of(self, log: ShareLog, name: str) -> ShareState:
+    def of(self, log: LedGroupLog, name: str) -> ShareState:
         """Return the group's state, which is empty at first."""
         states = self._by_log.setdefault(log, {})
         if name not in states:
@@ -118,9 +115,9 @@ class RunningShareGroup:
     def __init__(
         self,
         name: str,
-        log: ShareLog,
+        log: LedGroupLog,
         state: ShareState,
-        queues: Queues,
+        queues: ShareQueues,
         runtime: Runtime,
         defaults: Mapping[str, str],
     ) -> None:

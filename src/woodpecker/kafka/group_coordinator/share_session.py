@@ -7,10 +7,9 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.share_ports import SharedPartition
+from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.wire import share_fetch_api as api
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.queues.spans import Range
 
@@ -53,7 +52,7 @@ class ShareSession:
         self.owner = owner
         self.fetching = asyncio.Lock()
         self.wanted: dict[Key, None] = {}
-        self.attached: dict[Key, SharedPartition] = {}
+        self.attached: dict[Key, QueueWorker] = {}
         self._newest = newest
         self._epoch = api.OPEN + 1
 
@@ -67,7 +66,7 @@ class ShareSession:
             raise KafkaRefusal(Error.INVALID_SHARE_SESSION_EPOCH, text)
         self._epoch = self._epoch % EPOCH_MAX + 1
 
-    def attach(self, key: Key, partition: SharedPartition) -> None:
+    def attach(self, key: Key, partition: QueueWorker) -> None:
         """Keep a partition, unless another connection has ended the session meanwhile."""
         if self.owner is None:
             partition.close(is_clean=True)

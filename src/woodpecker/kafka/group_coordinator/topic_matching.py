@@ -9,9 +9,10 @@ from functools import lru_cache
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.tasks import cancel_and_wait
+from woodpecker.kafka.backend.topics import Topics
 from woodpecker.kafka.groups.locality import LeaderZones, TopicZones
-from woodpecker.kafka.ports import KafkaRefusal, Topic, Topics
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.groups.members import MatchedTopic
 
 # The more a lookup has cost, the longer its result is kept. It examines existing topics in memory,

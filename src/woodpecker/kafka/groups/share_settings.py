@@ -6,9 +6,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topics.topic_settings import Effect, Setting, Type
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 

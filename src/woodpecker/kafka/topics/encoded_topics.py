@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 
-from woodpecker.kafka.ports import Topic
+from woodpecker.kafka.topics.values import Topic
 from woodpecker.kafka.wire.apis import APIS, METADATA
 from woodpecker.kafka.wire.encoded import Encoded
 from woodpecker.kafka.wire.tables import Part, writer

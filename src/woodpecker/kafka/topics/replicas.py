@@ -8,13 +8,12 @@ the leader's zone. Where that zone has too few live brokers, they are repeated.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import cycle, islice
 
-from woodpecker.kafka.context import BrokerAddress, RequestContext
-from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import BrokerAddress, Topic
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.topics_api import NewTopic
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
@@ -64,7 +63,7 @@ def own_mode(topic: Topic) -> str:
 
 
 def check_copies(
-    context: RequestContext, mode: str, factor: int = 1, min_in_sync: str | None = None
+    has_one_disk: Callable[[str], bool], mode: str, factor: int = 1, min_in_sync: str | None = None
 ) -> None:
     """Refuse to promise several copies of a topic that lies on one disk. Raises: KafkaRefusal."""
     if factor > 1:
@@ -73,7 +72,7 @@ def check_copies(
         code, asked = Error.INVALID_CONFIG, f"{MIN_IN_SYNC}={int(min_in_sync)}"
     else:
         return
-    if context.has_one_disk(mode):
+    if has_one_disk(mode):
         text = (
             f"{asked} is refused, because mode file keeps new messages on one disk: give 1, or use "
             "mode object on a bucket or mode quorum, which survive the loss of a disk"

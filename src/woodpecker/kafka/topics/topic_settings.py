@@ -12,8 +12,8 @@ from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.kafka.ports import BatchRules, KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.batches import BatchRules
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.streaming.core.archive.timing import LEAST_LAG_MS
 from woodpecker.streaming.core.channels.modes import MODE, MODES, ONLY_AT_CREATION

@@ -1,4 +1,7 @@
-"""Kafka's error codes, as far as we answer them. https://kafka.apache.org/protocol#protocol_error_codes"""
+"""Kafka's error codes, as far as we answer them, and the exception that carries one.
+
+See https://kafka.apache.org/protocol#protocol_error_codes
+"""
 
 from __future__ import annotations
 
@@ -91,3 +94,20 @@ class Error(IntEnum):
     SHARE_SESSION_NOT_FOUND = 122  # again
     INVALID_SHARE_SESSION_EPOCH = 123  # again
     INVALID_REGULAR_EXPRESSION = 128
+
+
+class KafkaRefusal(Exception):
+    """Reports that a request was not carried out, or that its outcome is unknown.
+
+    After NOT_LEADER_OR_FOLLOWER and LEADER_NOT_AVAILABLE nothing was done. After REQUEST_TIMED_OUT
+    the request may have been carried out, and a retry gets the first result.
+
+    Attributes:
+        reason: The error code for most requests. ``kafka/api/refusals.py`` has the exceptions.
+        message: What happened, and what to do about it.
+    """
+
+    def __init__(self, reason: Error, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.message = message

@@ -24,6 +24,8 @@ from woodpecker.kafka.wire.tables import (
     since,
 )
 
+READ_COMMITTED = 1  # an isolation level of Fetch and ListOffsets
+
 
 @message
 class ProducePartition:

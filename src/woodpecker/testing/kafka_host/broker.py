@@ -9,11 +9,12 @@ from typing import NamedTuple
 
 from woodpecker.app.client import connect
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound, Unavailable
+from woodpecker.kafka.batches import StoredBatch
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.local_port import HOST
-from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, StoredBatch, is_name
 from woodpecker.kafka.topics import topic_settings
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.topics.values import NAME_RULE, is_name
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.streaming.standalone import Standalone
 from woodpecker.testing.kafka_host.options import Options

@@ -22,8 +22,9 @@ from woodpecker.errors import (
 )
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.kafka.backend.topics import change_request, create_request
-from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
 from woodpecker.kafka.topics import topic_settings
+from woodpecker.kafka.topics.values import NAME_RULE, is_name
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.modes import mode_problem
 from woodpecker.streaming.core.channels.modes import MODE

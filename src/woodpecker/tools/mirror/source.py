@@ -13,9 +13,9 @@ from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.kafka.admin.cluster import error_name
 from woodpecker.kafka.admin.routing import Router, metadata_request
 from woodpecker.kafka.api.configs import TOPIC
-from woodpecker.kafka.ports import READ_COMMITTED
 from woodpecker.kafka.wire import groups_api, records_api, topics_api
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import READ_COMMITTED
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.tools.mirror.core.settings import CopiedSettings, copied_settings

@@ -18,7 +18,8 @@ from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
-from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
+from woodpecker.kafka.batches import Connection, NewBatch
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming import Standalone, StreamingClient
 from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.metadata.store import StreamRecords

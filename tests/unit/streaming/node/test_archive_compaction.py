@@ -13,7 +13,7 @@ from tests.unit.streaming.node.test_archive_reading import fetched, natively
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied
 from tests.unit.streaming.node.test_kafka import opened
 
-from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.kafka.batches import Connection, NewBatch
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.rules.staleness import closed_error
 from woodpecker.streaming.codec import kafka_records

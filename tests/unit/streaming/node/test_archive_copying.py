@@ -34,7 +34,7 @@ from tests.unit.streaming.node.test_archive_rounds import (
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
 from woodpecker.errors import Corrupt, OutOfRange
-from woodpecker.kafka.ports import Connection
+from woodpecker.kafka.batches import Connection
 from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy

@@ -19,8 +19,8 @@ from tests.unit.streaming.node.kit import (
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries_of, write_object
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
-from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.batches import Connection, NewBatch
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.kafka_records import (
     CONTROL,

@@ -20,8 +20,8 @@ from tests.unit.streaming.node.kit import (
 
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.partition import LedPartition
-from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.batches import Connection, NewBatch
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.core.read import marks

@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 from tests.unit.streaming.node.test_kafka import new_batch, one_partition
 
-from woodpecker.kafka.ports import Connection, KafkaRefusal
+from woodpecker.kafka.batches import Connection
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.testing.virtual import on_virtual_time
 
 HOUR_MS = 3_600_000

@@ -12,10 +12,8 @@ from tests.kit.faulty import Fault
 from tests.unit.streaming.node.kit import Cluster, Member, one_node
 
 from woodpecker.kafka.backend import groups as driver
-from woodpecker.kafka.backend.groups import LedGroups
-from woodpecker.kafka.group_ports import GroupLog
-from woodpecker.kafka.ports import KafkaRefusal
-from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.backend.groups import LedGroupLog, LedGroups
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.groups import records as rules
 from woodpecker.streaming.core.groups.records import Committed, Generation
@@ -70,7 +68,7 @@ async def test_commits_and_generations_are_there_for_the_next_owner():
         with pytest.raises(KafkaRefusal):
             groups.log_of("g")
         after = await groups_of(cluster, other)
-        led: list[GroupLog] = []
+        led: list[LedGroupLog] = []
         after.watch(led.append)
         assert led == [after.log_of("g")]
         await led[0].prove()

@@ -11,7 +11,7 @@ from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.tools.mirror.kit import ALL, Pair, a_pair, messages_of
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.streaming.codec.kafka_records import Record, pack
