@@ -21,9 +21,9 @@ ACCEPT = 1
 _names = (f"reader-{number}" for number in itertools.count())
 
 
-async def plant(service, data):
+async def plant(service, data, number=0):
     """Write a batch without the checks of Produce, as an earlier release or a mirror may have."""
-    head, partition = read_head(data), await service.context.partitions.open("t", 0)
+    head, partition = read_head(data), await service.context.partitions.open("t", number)
     await partition.produce(NewBatch(data, head.span, head.newest_ms), Connection())
 
 

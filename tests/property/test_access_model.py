@@ -31,6 +31,7 @@ CRAFTED = ("@pods/ann", "%ann", "%@pods/ann", "Group:ann", "*")
 EVERYBODY = ("user", "", "*")
 PRINCIPALS = list(itertools.product(("user", "group"), ("people", "pods"), PLAIN))
 IMPLIED = {"describe": ("read", "write", "delete", "alter"), "describe-configs": ("alter-configs",)}
+CHANGES = (Action.RESET_SUBSCRIPTION, Action.ALTER_SUBSCRIPTION, Action.DELETE_SUBSCRIPTION)
 ROUNDS, TOKENS = 6, 16
 
 
@@ -72,6 +73,8 @@ class Model(NamedTuple):
             return has("manage") or not acl_says("deny", "create", on="cluster")
         if action is Action.CHANGE_ACCESS or (self.acls and not held):
             return False
+        if action in CHANGES:
+            return any(one == "read" and p != "*" and fits(p, name) for one, p in held)
         if resource == "group":
             reserved = (p for _, one, p in self.grants if one == "read" and p != "*")
             return has("read") or not any(fits(pattern, name) for pattern in reserved)

@@ -247,9 +247,11 @@ async def a_cleanup_policy_and_a_mirror(history):
     await history.lose({})
     assert "'copy' has lost its source" in str((await history.repair_once()).problems)
     await history.recover()
-    await history.check_messages()
     table = (await history.records.load(VCHANNELS.key("table"))).record
     assert dict(table.attributes)["kafka.cleanup.policy"] == "compact"
+    for name in ("table", "copy"):
+        await history.client.delete_channel(name)
+    await history.check_messages()
 
 
 # --- ids and the default retention ---

@@ -22,7 +22,7 @@ from tests.unit.streaming.node.test_freeing import (
 from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.errors import Corrupt, OutcomeUnknown
+from woodpecker.errors import Corrupt, OutcomeUnknown, OutOfRange
 from woodpecker.log.objects import LogObjects
 from woodpecker.server import pauses
 from woodpecker.streaming.codec import checkpoint
@@ -315,11 +315,15 @@ def test_a_child_purges_an_inherited_slice_beside_a_queue():
             await anext(jobs)
         await asyncio.sleep(5)
         await cluster.grow(2)
-        await channel.trim(found[3].position)
+        await channel.trim(found[3].position, force=True)
         await cluster.split("p0", n1=[vcid])
         (fold,) = [one.sequencer.fold for name, one in cluster.leaders.items() if name != "p0"]
         assert fold.archives[vcid].slices[0].first_offset < 3
         await until(lambda: fold.archives[vcid].slices[0].first_offset == 3, within_s=60)
+        with pytest.raises(OutOfRange):
+            async with channel.subscribe("jobs", shared=True) as jobs:
+                await anext(jobs)
+        await channel.reset_subscription("jobs", "earliest")
         async with channel.subscribe("jobs", shared=True) as jobs:
             assert sorted([bytes((await anext(jobs)).payload) for _ in range(5)]) == sent[3:]
 

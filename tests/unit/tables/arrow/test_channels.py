@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
+from benchmarks.odd_batches.readers import plant
 from tests.unit.kafka.isolation_kit import a_topic
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
@@ -88,7 +89,7 @@ async def test_native_and_kafka_batches_in_all_partitions():
         for codec in range(len(CODECS)):
             body = b"".join(compressing(codec, bytearray(PLAIN[HEAD.size :])))
             assert not (await client.produce("t", with_body(body, codec), codec % 2)).error_code
-        assert not (await client.produce("t", with_body(b"\xff" * 40), 1)).error_code
+        await plant(service, with_body(b"\xff" * 40), 1)
         part = channel.partition(1)
         async with part.producer() as producer:
             await producer.send_many([b"", wp.Message(b"p", key="k", properties={"h": "1"})])
