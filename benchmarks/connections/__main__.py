@@ -9,12 +9,10 @@ import asyncio
 import os
 import statistics
 import sys
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import closing, suppress
 from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
-
-from tests.integration.released_kit import released_env
 
 from woodpecker.base.host.machine import open_files_limit, raise_open_files_limit
 from woodpecker.base.runtime.tasks import cancel_and_wait
@@ -47,26 +45,19 @@ def cpu_us(pid):
     return times[pid], sum(times.values())
 
 
-async def cost(target, checkouts):
-    async with AsyncExitStack() as stack:
-        servers = {
-            name: await stack.enter_async_context(woodpecker(target, PLAN, checkout))
-            for name, checkout in checkouts.items()
-        }
-        found = {name: [] for name in servers}
+async def cost(target):
+    async with woodpecker(target, PLAN, None) as servers:
+        rounds, pid = [], servers.processes[0].pid
         for _ in range(ROUNDS):
-            for name, one in servers.items():
-                opened, before = [], cpu_us(one.processes[0].pid)
-                await open_many(one.site, COUNT, opened)
-                assert len(opened) == COUNT
-                after = cpu_us(one.processes[0].pid)
-                found[name].append([(b - a) / COUNT for a, b in zip(before, after, strict=True)])
-                for connection in opened:
-                    connection.close()
-                await asyncio.sleep(1)
-    for name, rounds in found.items():
-        loop_us, all_us = map(statistics.median, zip(*rounds, strict=True))
-        print(f"{name:10} {loop_us:6.0f} us on the event loop, {all_us:6.0f} us in all")
+            opened, before = [], cpu_us(pid)
+            await open_many(servers.site, COUNT, opened)
+            assert len(opened) == COUNT
+            rounds.append([(b - a) / COUNT for a, b in zip(before, cpu_us(pid), strict=True)])
+            for connection in opened:
+                connection.close()
+            await asyncio.sleep(1)
+    loop_us, all_us = map(statistics.median, zip(*rounds, strict=True))
+    print(f"{loop_us:.0f} us on the event loop, {all_us:.0f} us in all")
 
 
 async def most(target):
@@ -93,22 +84,16 @@ async def most(target):
 
 
 async def run(given):
-    checkouts = {"this tree": None}
-    if given.release:
-        checkouts[given.release] = Path(released_env(given.release)["PYTHONPATH"]).parent
     with TemporaryDirectory() as folder:
         async with open_target(folder) as target:
-            return await (most(target) if given.what == "most" else cost(target, checkouts))
+            return await (most(target) if given.what == "most" else cost(target))
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m benchmarks.connections", description=__doc__)
     parser.add_argument("what", choices=("cost", "most"))
-    parser.add_argument("--release", metavar="COMMIT", help="for `cost`: measure it in turn")
     parser.add_argument("--memory", metavar="SIZE", help="the server's, such as 512MiB")
     given = parser.parse_args()
-    if given.release and given.what == "most":
-        parser.error("--release applies only to `cost`")
     if given.memory:
         os.environ["WOODPECKER_STREAMING_MEMORY_BYTES"] = given.memory
     raise_open_files_limit()

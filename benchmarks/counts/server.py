@@ -64,7 +64,7 @@ class CountedServer:
 
 
 @contextmanager
-def counted_server(folder: Path, *, has_users: bool, env=None):
+def counted_server(folder: Path, *, has_users: bool):
     def command(*arguments):
         done = subprocess.run(
             [*COMMAND, "--store", str(folder / "store"), *arguments],
@@ -85,7 +85,7 @@ def counted_server(folder: Path, *, has_users: bool, env=None):
         "--store", str(folder / "store"), "--kafka", f"127.0.0.1:{ports[0]}", "--port", str(ports[1]),
     ]  # fmt: skip
     log = folder / "server.log"
-    with running(argv, env=env, stdout=subprocess.DEVNULL, stderr=log) as process:
+    with running(argv, stdout=subprocess.DEVNULL, stderr=log) as process:
         server = CountedServer(process, report, *ports, key)
         server.wait_until(lambda: _is_listening(server.kafka_port))
         yield server

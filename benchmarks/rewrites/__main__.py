@@ -1,7 +1,4 @@
-"""Counts how often a log writes each byte, on a model that needs no store.
-
-For an earlier release, put its `src` on PYTHONPATH.
-"""
+"""Counts how often a log writes each byte, on a model that needs no store."""
 
 from __future__ import annotations
 

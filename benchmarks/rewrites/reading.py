@@ -1,7 +1,6 @@
 """Measures catching up on one partition of the distant bucket's model, by the size of its slices.
 
-The times are virtual, so only requests take any. For an earlier release, which joins the slices, put
-its `src` on PYTHONPATH.
+The times are virtual, so only requests take any.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Counts what a service with default settings asks of its stores under a load, on virtual time.
-
-Released versions run this file too, so it imports only what they have.
-"""
+"""Counts what a service with default settings asks of its stores under a load, on virtual time."""
 
 from __future__ import annotations
 
@@ -12,6 +9,7 @@ from contextlib import AsyncExitStack, ExitStack
 from unittest.mock import patch
 
 from woodpecker.log.metadata.memory import MemoryMetadata
+from woodpecker.log.rules.disk_space import DiskSpace, headroom_of
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import Standalone
@@ -47,8 +45,6 @@ class SteadyDisk:
         return "/disk"
 
     async def measure(self, storage):
-        from woodpecker.log.rules.disk_space import DiskSpace, headroom_of
-
         self._counts["looks at the free space"] += 1
         total_bytes = 2 * self._free_bytes
         return DiskSpace(
@@ -108,7 +104,7 @@ def count_work(mode, free_bytes, seconds, bytes_s):
 
     async def main(stores):
         async with stores.connect() as store:
-            if free_bytes and hasattr(store.environment, "disks"):
+            if free_bytes:
                 store.environment.disks = SteadyDisk(free_bytes, counts)
             async with Standalone(store) as service, service.connect() as client:
                 async with asyncio.TaskGroup() as group:

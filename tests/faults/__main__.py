@@ -14,9 +14,6 @@ MODULES = [
     "tests.faults.scaling",
     "tests.faults.upgrades.members",
     "tests.faults.upgrades.history",
-    "tests.faults.upgrades.roles",
-    "tests.faults.upgrades.spares",
-    "tests.faults.upgrades.joins",
     "tests.faults.upgrades.replicas",
     "tests.faults.splits",
     "tests.faults.joins",
@@ -35,13 +32,7 @@ MODULES = [
 ]
 
 
-def release(commit):
-    from tests.integration.released_kit import released_env
-
-    return {"PYTHONPATH": released_env(commit)["PYTHONPATH"]}
-
-
 if __name__ == "__main__":
     for module in MODULES:
         import_module(module)
-    sys.exit(main("tests.faults", releases=release))
+    sys.exit(main("tests.faults"))

@@ -8,35 +8,16 @@ from collections import Counter
 
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient
+from tests.integration.released_kit import PREVIOUS, released_env
 from tests.kit.rig.run import TIED
 
-# The feature level of each release that has every client of the load.
-RELEASES = {
-    "27bd2caa": 4,
-    "6b252928": 5,
-    "e1653240": 6,
-    "e1953cc0": 7,
-    "06ecce13": 8,
-    "c91a35ef": 9,
-    "b1a14c03": 9,
-    "a67b9443": 10,
-}
-*_, NEWEST = RELEASES
 # Even a short run compacts, but the background work is too rare to reveal a fault to a member.
 UNHURRIED = {"archive_interval_ms": 15_000, "archive_min_age_ms": 2000, "checkpoint_age_ms": 15_000}
 
 
-def source_of(release):
-    """Return the PYTHONPATH that selects a release."""
-    from tests.integration.released_kit import released_env
-
-    return released_env(release)["PYTHONPATH"]
-
-
-def begin_with(run, release):
-    """Let members start with this release, unless ``--release`` names another."""
-    run.release = run.release or release
-    run.env["PYTHONPATH"] = source_of(run.release)
+def begin_with(run, release=PREVIOUS):
+    """Let members start with this release."""
+    run.env["PYTHONPATH"] = released_env(release)["PYTHONPATH"]
 
 
 def unnamed(member):

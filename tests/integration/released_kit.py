@@ -1,4 +1,7 @@
-"""The released version, for tests of what it shares with this one."""
+"""Earlier releases: the previous one as a peer, and any one as the writer of stored data.
+
+A program that runs with a release's source can import only what that release has.
+"""
 
 import io
 import shutil
@@ -12,7 +15,7 @@ import pytest
 from tests.processes import clean_env
 
 ROOT = Path(__file__).resolve().parents[2]
-RELEASED = "73890b9"
+PREVIOUS, PREVIOUS_VERSION, PREVIOUS_LEVEL = "a67b9443", "0.6.0", 10
 
 
 def unpack(release, target, *folders):
@@ -26,7 +29,7 @@ def unpack(release, target, *folders):
         archive.extractall(target)
 
 
-def released_env(release=RELEASED):
+def released_env(release=PREVIOUS):
     """Where processes find the source of the released version; they run with the libraries of this one.
 
     All tests share one copy of a release, because compiling it takes seconds.

@@ -89,7 +89,7 @@ async def all_get(readers, numbers):
 
 async def test_librdkafka_and_a_released_client_get_every_message_after_a_restore(tmp_path):
     server, store, backup = up_for_kafka(tmp_path), tmp_path / "store", str(tmp_path / "backup")
-    env = released_env("27bd2caa")
+    env = released_env()
     async with AsyncExitStack() as stack:
         stack.callback(server.cleanup)
         await server.start()

@@ -1,7 +1,7 @@
 """Random histories of a store and a place, in each of which one object may be damaged or removed.
 
 ``python -m tests.property.backup_histories FIRST COUNT`` prints the rule that each failing seed
-breaks. That also works with the source of release 0.2.0, so only what it has is used here.
+breaks.
 """
 
 from __future__ import annotations
@@ -232,10 +232,6 @@ class History:
     async def listed_as_good(self):
         place = self.site.place()
         finished = (await place.newest()).catalog.finished
-        if not hasattr(place, "damaged"):
-            # In 0.2.0, only the output of a verification tells a bad backup from a good one.
-            damaged = {name for one in (await backup.verify(place)).damage for name in one.backups}
-            return [one for one in finished if one.name not in damaged]
         damaged = await place.damaged(finished)
         return [one for one in finished if one.name not in damaged and not one.lacks]
 

@@ -26,8 +26,7 @@ shrunk to a few steps, and printed as the command that replays them. To extend t
   test grows.
 
 Steps run one after another, apart from running consumers and crashes. Races and faults of the
-network or the store are left to the simulators. ``make test-slow ARGS=tests/combinations/stateful``
-checks that the search still finds seven known faults in the sources of two earlier releases.
+network or the store are left to the simulators.
 """
 
 # ruff: noqa: T201  this is a command

@@ -19,10 +19,7 @@ import woodpecker as wp
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import ChangeChannel
-
-# ``known_faults.py`` imports this module with a release that has no default retention.
-with suppress(ImportError):
-    from woodpecker.streaming.requests.retention import SetDefaultRetention
+from woodpecker.streaming.requests.retention import SetDefaultRetention
 
 MAX_PARTITIONS = 4
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 import random
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import msgspec
+from tests.kit.kafka_sim.ailments import ailing
 from tests.kit.stream_sim import brokers
 from tests.kit.stream_sim.plan import Plan
 from tests.kit.stream_sim.town import Town, serve
@@ -19,6 +19,7 @@ from tests.kit.stream_sim.town import Town, serve
 from woodpecker.base.security.credentials import Access
 from woodpecker.log.client import Client
 from woodpecker.log.metadata.catalog import Catalog
+from woodpecker.log.rules.disk_space import DiskSpace
 from woodpecker.log.rules.ids import Kind
 from woodpecker.server.console import groups
 from woodpecker.server.console.backend import Backend, View
@@ -29,8 +30,12 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.sim.fleet import Fleet
+from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.tools import backup
+from woodpecker.tools.backup.parts import Parts, restore_parts
+from woodpecker.tools.backup.restoring import Choices
+from woodpecker.tools.backup.sources import DirectorySource
 
 LARGE_BYTES = 3_000
 # A leader that takes over sooner than this has ticks ahead of the clock, so times would be inexact.
@@ -48,23 +53,17 @@ _SETTINGS = replace(
 )
 _EAGER_ARCHIVE = {
     "archive_interval_ms": 3_000,
-    "archive_slice_bytes": 2_000,
     "archive_block_bytes": 700,
     "checkpoint_age_ms": 3_000,
     "free_interval_ms": 3_000,
     "free_patience_ms": 1,
+    "archive_built_bytes": 700,
+    "archive_slice_bytes": 4_500,
+    "archive_object_bytes": 5_000,
+    "archive_dead_age_ms": 12_000,
+    # Trims take a log below this bound, and a few more batches above it.
+    "archive_unjoined_slices": 4,
 }
-# The search also runs on releases that have no joins.
-if hasattr(_SETTINGS, "archive_built_bytes"):
-    _EAGER_ARCHIVE |= {
-        "archive_built_bytes": 700,
-        "archive_slice_bytes": 4_500,
-        "archive_object_bytes": 5_000,
-        "archive_dead_age_ms": 12_000,
-    }
-# Trims take a log below this bound, and a few more batches above it.
-if hasattr(_SETTINGS, "archive_unjoined_slices"):
-    _EAGER_ARCHIVE |= {"archive_unjoined_slices": 4}
 
 
 def fill(scheduler):
@@ -89,9 +88,6 @@ class _ShortDisk:
         return "/disk"
 
     async def measure(self, storage):
-        # ``known_faults.py`` uses releases that do not have this module.
-        from woodpecker.log.rules.disk_space import DiskSpace
-
         return DiskSpace(total_bytes=1_000_000, free_bytes=140_000, headroom_bytes=100_000)
 
     async def set_aside(self, storage, size_bytes):
@@ -110,9 +106,6 @@ def _give_short_disk(machine):
 
 
 def _checking_gateway():
-    # ``known_faults.py`` uses releases that do not have this module.
-    from woodpecker.testing.sim.gateway import Gateway
-
     class Counting(Gateway):
         def receive(self, key, data, checksum):
             if checksum and not key.startswith("probe/"):
@@ -241,9 +234,6 @@ class Cluster:
 
     def ailing(self, name, ailment):
         """Return a context in which one member has trouble with the store."""
-        # ``known_faults.py`` uses releases that do not have this module.
-        from tests.kit.kafka_sim.ailments import ailing
-
         return ailing(self.town, ailment, [self._members[name]], 1)
 
     async def move(self, pchannel):
@@ -262,19 +252,13 @@ class Cluster:
 
     async def restore(self, directory):
         await self._journals.wait_up()
-        # The reference keeps its age limit, and so do the releases that have no such choice.
-        has_choices = "choices" in inspect.signature(backup.restore).parameters
-        kept = {"choices": backup.restoring.Choices(keeps_expired=False)} if has_choices else {}
+        # The reference keeps its age limit.
+        choices = Choices(keeps_expired=False)
         async with self._new_machine("restore").client(background=False) as store:
-            await backup.restore(store, directory, lambda *_: None, **kept)
+            await backup.restore(store, directory, lambda *_: None, choices=choices)
 
     async def bring_back(self, directory, name, client):
         """Restore one channel into this cluster."""
-        # ``known_faults.py`` uses releases that do not have these modules.
-        from woodpecker.tools.backup.parts import Parts, restore_parts
-        from woodpecker.tools.backup.restoring import Choices
-        from woodpecker.tools.backup.sources import DirectorySource
-
         source, parts = DirectorySource(directory), Parts(channels={name: name})
         async with self._new_machine("restore").client(background=False) as store:
             await restore_parts(

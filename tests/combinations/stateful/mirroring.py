@@ -10,6 +10,7 @@ from tests.combinations.stateful.kafka_client import GROUP_ID
 from tests.combinations.stateful.reference import MARKER, Channel, Entry, Policy, require_equal
 from tests.combinations.stateful.step import Step, one_of
 from tests.combinations.stateful.trial import NAME
+from tests.unit.streaming import mirror_kit
 
 from woodpecker.errors import Conflict
 from woodpecker.streaming.codec.kafka_records import TRANSACTIONAL, Record
@@ -17,15 +18,8 @@ from woodpecker.streaming.codec.kafka_records import TRANSACTIONAL, Record
 ZSTD = 4
 
 
-def _kit():
-    # ``known_faults.py`` imports this module with a release that has no mirrors.
-    from tests.unit.streaming import mirror_kit
-
-    return mirror_kit
-
-
 def _copier(trial):
-    return _kit().Copier(trial.client, NAME)
+    return mirror_kit.Copier(trial.client, NAME)
 
 
 async def with_crash(trial, work, after_ms):
@@ -77,7 +71,7 @@ class Copy(Step):
         for unit in units:
             records = [Record(at, now_ms, e.key, e.value) for at, e in enumerate(unit) if e.value]
             if records:
-                batches.append(_kit().source_batch(end, len(unit), records, self.attributes))
+                batches.append(mirror_kit.source_batch(end, len(unit), records, self.attributes))
             end += len(unit)
 
         async def copy():

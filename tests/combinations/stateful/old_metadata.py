@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 from tests.combinations.stateful.administration import note_leader_change
 from tests.combinations.stateful.reference import require
 from tests.combinations.stateful.step import Step, one_of
 
 from woodpecker.log.formats import keys
-
-# ``known_faults.py`` imports this module with releases that cannot repair, and draws no such step.
-with suppress(ImportError):
-    from woodpecker.tools.repair.store import apply_repair, plan_repair
+from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 
 def snapshot_of(town):

@@ -120,8 +120,7 @@ async def check_catching_up(trial, handle):
             require_rows(rows, trial.reference.readable(), "a reader that has caught up")
         finally:
             await cancel_and_wait(following)
-    # ``known_faults.py`` also runs releases that have no replica.
-    if not is_held_up and hasattr(handle, "replica"):
+    if not is_held_up:
         await check_replica(trial, handle)
 
 

@@ -48,7 +48,7 @@ class Failure:
         return f'{self.details}\n  python -m tests.combinations.stateful --replay "{steps}"'
 
 
-def draw(seed, *, new_features=True, sinks=True):
+def draw(seed):
     """Return the steps of a seed.
 
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
@@ -56,8 +56,8 @@ def draw(seed, *, new_features=True, sinks=True):
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
     fifth one makes a backup under load, chains transactions or protects the channel. Every seventh
     one mixes modes, and every fourth restores the channel alone. Three in eleven have little memory,
-    and three in thirteen have full processes. All that is left out if ``new_features`` is false.
-    With ``sinks``, two seeds in nine fill an Iceberg table, and two others have replicas. Every
+    and three in thirteen have full processes.
+    Two seeds in nine fill an Iceberg table, and two others have replicas. Every
     third one then also has a flood of calls, and about half have a bucket that checks uploads.
     """
     rng = random.Random(seed)
@@ -77,38 +77,38 @@ def draw(seed, *, new_features=True, sinks=True):
         return kind(**drawn | fixed)
 
     middle = rng.choices(kinds, [kind.weight for kind in kinds], k=STEPS)
-    if new_features and seed % 4 == 3:
+    if seed % 4 == 3:
         middle = with_mirror(middle, rng)
-    splits = new_features and seed % 3 == 1
+    splits = seed % 3 == 1
     if splits:
         middle = with_splits(middle, rng)
-    if new_features and seed % 5 == 2:
+    if seed % 5 == 2:
         middle = with_busy_backup(middle, rng)
-    if new_features and seed % 5 == 4:
+    if seed % 5 == 4:
         middle.insert(0, Protect)
-    if new_features and seed % 4 == 2:
+    if seed % 4 == 2:
         middle = with_single_restores(middle, rng)
-    if new_features and seed % 5 == 3:
+    if seed % 5 == 3:
         middle = with_chains(middle, rng)
-    if sinks and seed % 9 in (1, 6):
+    if seed % 9 in (1, 6):
         middle = with_sinks(middle, rng)
-    if sinks and seed % 9 in (0, 7):
+    if seed % 9 in (0, 7):
         middle = with_replicas(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)
     fixed = {"own_log": False, "old_client": rng.random() < 0.5} if splits else {}
-    if new_features and seed % 7 == 5:
+    if seed % 7 == 5:
         fixed["mode"] = "quorum" if seed % 2 else "object"
-    if new_features and seed % 11 < 3:
+    if seed % 11 < 3:
         fixed["budget_bytes"] = 4_000
-    if new_features and 3 <= seed % 13 < 6:
+    if 3 <= seed % 13 < 6:
         fixed["is_full"] = True
-    if new_features and seed % 13 == 12:
+    if seed % 13 == 12:
         fixed |= {"short_disk": True, "eager_archive": True}
-    fixed["checksums"] = sinks and seed % 17 < 8
+    fixed["checksums"] = seed % 17 < 8
     steps = [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
-    return with_flood(steps, rng) if sinks and seed // 2 % 3 == 2 else steps
+    return with_flood(steps, rng) if seed // 2 % 3 == 2 else steps
 
 
 def run(steps, coverage=None):

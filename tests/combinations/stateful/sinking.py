@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from tests.combinations.stateful.administration import DELAYS_MS, Restore
 from tests.combinations.stateful.consumers import PATIENCE_S
+from tests.combinations.stateful.lake import Lake
 from tests.combinations.stateful.mirroring import with_crash
 from tests.combinations.stateful.reference import COMMITTED, Subscription, require
 from tests.combinations.stateful.step import Step, one_of
@@ -49,9 +50,6 @@ class Table:
     """
 
     def __init__(self, trial):
-        # ``known_faults.py`` imports this module with releases that have no sink.
-        from tests.combinations.stateful.lake import Lake
-
         self.lake, self.contents, self.earlier = Lake(), Contents(), []
         self.channel_number = trial.reference.number
         self._trial = trial

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
 from tests.combinations.stateful.administration import RETRIED, Restart, note_leader_change
 from tests.combinations.stateful.reference import require
@@ -12,12 +11,9 @@ from tests.combinations.stateful.trial import FILLER
 from tests.kit.stream_sim.town import SlotDialer
 
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests import CreateChannel
-
-# ``known_faults.py`` imports this module with a release that cannot split, and draws no such step.
-with suppress(ImportError):
-    from woodpecker.streaming.core.splits.slots import slot_of
-    from woodpecker.streaming.requests import splits as split_requests
+from woodpecker.streaming.requests import splits as split_requests
 
 
 def _leader_of(trial, vcid):

@@ -1,15 +1,12 @@
 """Every reader of a channel agrees with a plain reference, whatever is done to the channel."""
 
 import asyncio
-import subprocess
-import sys
 from collections import Counter
 from unittest.mock import Mock
 
 import pytest
 from tests.combinations.stateful.search import draw, run, shrink
 from tests.combinations.stateful.step import parse
-from tests.integration.released_kit import ROOT, released_env
 from tests.seeds import seeds
 from tests.spares_kit import PATHS, count_paths
 
@@ -344,11 +341,3 @@ def test_a_planted_bug_is_shrunk_to_the_steps_that_show_it(monkeypatch):
     failure = shrink(run(steps))
     assert failure.rule == "subscription misses messages"
     assert failure.steps == parse("Setup(); Send(); Take(); Reset(); Take()")
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("release", ["27bd2caa", "6b252928"])
-def test_the_search_finds_the_known_faults_of_a_release(tmp_path, release):
-    command = [sys.executable, "-m", "tests.combinations.stateful.known_faults", release]
-    subprocess.run(command, cwd=ROOT, env=released_env(release), check=True)

@@ -129,14 +129,12 @@ class Trial:
 
     async def create_channel(self, partitions):
         age_s = self.setup.retention_age_s
-        # ``known_faults.py`` uses releases that do not know the argument.
-        more = {"mode": self.setup.mode} if self.setup.mode else {}
         self.old_handle = await self.client.create_channel(
             NAME,
             partitions=partitions,
             own_log=self.setup.own_log,
             retention_age_s=age_s or None,
-            **more,
+            mode=self.setup.mode or None,
         )
         self.reference = Channel(partitions, Policy(retention_age_s=age_s))
 

@@ -10,8 +10,7 @@ from tests.docs.pages import ROOT
 from tests.faults.kubernetes.launch import on_kubernetes, steps_flag
 from tests.faults.kubernetes.namespace import open_namespace
 from tests.faults.kubernetes.release import CHART, HURRIED, Release
-from tests.faults.surroundings import NEWEST
-from tests.integration.released_kit import unpack
+from tests.integration.released_kit import PREVIOUS, unpack
 from tests.kit.rig.plan import ALL
 
 from woodpecker.app.streaming import connect
@@ -134,7 +133,7 @@ async def grow_volumes(release, load):
 async def upgrade(namespace):
     """Go from the last release's chart and image to this version, back, and forward again."""
     run, cluster, release = namespace.run, namespace.cluster, Release(namespace, options="")
-    unpack(NEWEST, namespace.directory, CHART)
+    unpack(PREVIOUS, namespace.directory, CHART)
     release.chart, release.image = namespace.directory / CHART, cluster.old_image
     release.service = "woodpecker"
     await release.install("quorum")

@@ -4,8 +4,6 @@ A Python script builds its own machines with tests.faults.nfs.network. Any other
 the NFS server, 10.9.0.1, which exports /export. Four machines, 10.9.0.11 to 10.9.0.14, have mounted
 that on /mnt/nfs, and `on 1 COMMAND` runs a command on the first one, in its home directory.
 `ip route add blackhole 10.9.0.11` hangs that machine's mount, until the route is deleted.
-
-Set NFS_RELEASE to a commit to use its source.
 """
 
 import argparse

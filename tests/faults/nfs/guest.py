@@ -1,8 +1,7 @@
 """Runs a command in User-Mode Linux, a kernel that is an ordinary process of the host.
 
 ``.ci/get-nfs-guest`` unpacks the kernel and the NFS programs into ``TOOLS``. It needs gcc and Debian
-12 on x86-64. With ``NFS_RELEASE=e1953cc0``, the guest uses the source of that release, whose faults
-the tests must find.
+12 on x86-64.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.integration.released_kit import ROOT, released_env
+from tests.integration.released_kit import ROOT
 from tests.processes import SRC, running
 
 from woodpecker.base.host.programs import ProgramMissing
@@ -65,11 +64,9 @@ def run_in_guest(argv, *, limit_s, cwd=ROOT):
 
 @functools.cache
 def _source():
-    release = os.environ.get("NFS_RELEASE")
-    source = released_env(release)["PYTHONPATH"] if release else SRC
     # What a guest compiles is lost with it.
-    compileall.compile_dir(source, quiet=1)
-    return source
+    compileall.compile_dir(SRC, quiet=1)
+    return SRC
 
 
 def _prepare(job, argv, cwd):

@@ -1,7 +1,7 @@
 """Breaks a link, a disk or a way to the bucket, and checks who steps aside and returns.
 
 The members run in network namespaces, which need root. The command also fails if a client waits
-for more than 45 seconds. ``--release e1953cc0`` shows a version in which nobody stepped aside.
+for more than 45 seconds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.faults.partial.shifted import JUMP
 from tests.faults.partial.trial import PATIENCE_S, SCRATCH, on_hosts
 from tests.faults.power.disk import Disk
 from tests.faults.power.drive import LOSSES
-from tests.faults.surroundings import NEWEST, begin_with, upgrade
+from tests.faults.surroundings import begin_with, upgrade
 from tests.kit.rig.command import flag, scenario
 from tests.kit.rig.run import TIED
 from tests.kit.servers.fault_proxy import Fault, FaultRule
@@ -238,7 +238,7 @@ async def busy_machine(run):
 @networked()
 async def upgrade_on_slow_bucket(run):
     """Let a new coordinator lead beside a released member while everybody's bucket is slow."""
-    begin_with(run, NEWEST)
+    begin_with(run)
     async with on_hosts(run) as trial:
         first, second, last = trial.members
 

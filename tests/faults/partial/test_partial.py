@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.faults.kit import play
-from tests.faults.partial.scenarios import BEARABLE, LINKS, LONG_ENOUGH_S, OUTAGES, TROUBLES
+from tests.faults.partial.scenarios import BEARABLE, LINKS, OUTAGES, TROUBLES
 from tests.tiers import in_ci
 
 pytestmark = pytest.mark.timeout(1200)
@@ -18,7 +18,7 @@ LINES = [
     *(f"broken-links --links {one}" for one in LINKS),
     *(f"lost-bucket --trouble {one}" for one in OUTAGES),
     *(f"poor-bucket --trouble {one}" for one in BEARABLE),
-    *("upgrade-on-slow-bucket", "upgrade-on-slow-bucket --release e1953cc0"),
+    "upgrade-on-slow-bucket",
     *("bad-disk", "clock-jump", "jitter", "flood", "busy-machine"),
 ]
 
@@ -26,9 +26,3 @@ LINES = [
 @pytest.mark.parametrize("line", in_ci([SHORT], LINES))
 def test_only_a_broken_member_steps_aside_and_nothing_is_lost(line, tmp_path):
     assert play(line, tmp_path).is_good
-
-
-@pytest.mark.slow
-def test_a_release_whose_broken_member_keeps_its_log_fails(tmp_path):
-    report = play(f"{SHORT} --patience {LONG_ENOUGH_S} --release e1953cc0", tmp_path, code=1)
-    assert any("the others serve all logs" in one.text for one in report.violations), report

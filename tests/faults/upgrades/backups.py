@@ -14,7 +14,6 @@ from tests.kit.rig.plan import EXPIRING, STATE
 import woodpecker as wp
 from woodpecker.streaming import Standalone
 from woodpecker.tools.backup import back_up, cutting
-from woodpecker.tools.backup.index import INDEX, read_index
 
 
 class Backup:
@@ -23,12 +22,11 @@ class Backup:
     def __init__(self, run, cluster, load, name):
         self._run, self._cluster, self._load = run, cluster, load
         self.path = run.directory / name
-        self._caveat = ""
         kinds = "sent", "committed", "trimmed"
         self._promises = [row for row in load.history.in_order() if row[0] in kinds]
 
     async def take_amid_writes(self):
-        """Let the clients write between the two looks at the logs, and return the backup's caveat.
+        """Let the clients write between the two looks at the logs.
 
         If the logs happened to stand still, a backup would need no help from the members [C223].
         """
@@ -42,16 +40,7 @@ class Backup:
             async with wp.connect(
                 cluster.store, metadata=cluster.metadata, background=False
             ) as logs:
-                try:
-                    await back_up(logs, self.path, lambda *_: None)
-                except wp.Unavailable:
-                    if not (self.path / INDEX).exists():
-                        raise
-                    made = read_index(self.path / INDEX).backup
-                    if made.lacks != (made.caveat,):
-                        raise
-                    self._caveat = made.caveat
-        return self._caveat
+                await back_up(logs, self.path, lambda *_: None)
 
     async def check(self):
         """Restore it. It keeps those promises, and has each writer's messages without a gap."""
@@ -70,8 +59,7 @@ class Backup:
 
     async def _restore(self):
         store, found = f"file://{self.path}.restored", defaultdict(list)
-        flags = ["--accept-loss"] if self._caveat else []
-        await self._cluster.command("restore", self.path, *flags, store=store)
+        await self._cluster.command("restore", self.path, store=store)
         async with (
             wp.connect(store) as logs,
             Standalone(logs) as service,

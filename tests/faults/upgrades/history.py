@@ -1,4 +1,4 @@
-"""Upgrades a cluster of 81fc9c8, which has no archive. Its history then becomes cheap to read."""
+"""Starts on a stopped cluster of 81fc9c8, which had no archive. Its history becomes cheap to read."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import os
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.faults.surroundings import begin_with
-from tests.faults.upgrades.members import ask, roll
+from tests.faults.upgrades.members import ask
 from tests.kit.rig.cluster import Cluster
 from tests.kit.rig.command import scenario
 from tests.kit.rig.plan import PATIENCE_S
@@ -68,7 +68,6 @@ async def upgrade_to_archive(run):
     cluster = await Cluster(run, bucket.url, metadata=metadata, env=KEYS, settings={}).start(3)
     kafka = ",".join(cluster.brokers)
     history = await asyncio.to_thread(write_history, kafka)
-    load = await cluster.load(clients=("kafka", "native"))
 
     async def read_for_each_byte(index):
         before = await bucket.traffic()
@@ -79,11 +78,14 @@ async def upgrade_to_archive(run):
         found = await ask(cluster, "channel", "describe", "history")
         return found["archived_bytes"] == found["stored_bytes"]
 
-    for member in cluster.members:
-        member.settings = QUICK
-    await roll(run, cluster.members)
     # The released version made 16 logs, so each one holds two of the history's partitions.
     assert (cost := await read_for_each_byte(0)) > 1.5, cost
+    await asyncio.gather(*(member.stop() for member in cluster.members))
+    for member in cluster.members:
+        member.settings = QUICK
+        del member.env["PYTHONPATH"]
+    await asyncio.gather(*(member.start() for member in cluster.members))
+    load = await cluster.load(clients=("kafka", "native"))
     assert f"level {LEVEL}" in await cluster.command("cluster", "upgrade")
     # A quiet bucket is not enough to measure, because timers start more reads after a pause: the
     # coordinator may move logs, and the segments of a stopped member are sealed minutes later.

@@ -1,7 +1,6 @@
-"""Upgrades a cluster of 0.5.0 under clients of both versions, and then follows it with a replica.
+"""Upgrades a cluster under Python clients of both versions, and then follows it with a replica.
 
-The rig's load runs 0.5.0's code here, and this version's in ``rolling-upgrade``. Both versions also
-write and read one shared channel, which gets the barriers.
+Both versions write and read one shared channel, which gets the barriers.
 """
 
 from __future__ import annotations
@@ -14,34 +13,28 @@ import sys
 from collections import Counter
 
 import msgspec
-from tests.faults.surroundings import source_of
 from tests.faults.upgrades import rows_program
 from tests.faults.upgrades.members import PLAN, released_cluster, roll
 from tests.faults.upgrades.rows_program import BURST, ROWS, payload_of
+from tests.integration.released_kit import PREVIOUS_VERSION, released_env
 from tests.kit.rig import kafka_clients
 from tests.kit.rig.command import scenario
 from tests.kit.rig.history import History, label_of
 from tests.kit.rig.load import Load
 from tests.kit.rig.plan import QUICK_KAFKA
 from tests.kit.rig.run import TIED
-from tests.processes import COMMAND, clean_env, output_of
+from tests.processes import COMMAND, SRC, clean_env, output_of
 
 import woodpecker as wp
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.testing.servers.process import ServerProcess
 
-RELEASE = "b1a14c03"
-VERSIONS = {"old": "0.5.0", "new": wp.__version__}
+VERSIONS = {"old": PREVIOUS_VERSION, "new": wp.__version__}
 BARRIERS = ["barrier-before-the-snapshot", "barrier-after-the-snapshot"]
 
 
 def as_released(argv):
-    return ["env", f"PYTHONPATH={source_of(RELEASE)}", *argv]
-
-
-class ReleasedLoad(Load):
-    def argv(self, worker, **changes):
-        return as_released(super().argv(worker, **changes))
+    return ["env", f"PYTHONPATH={released_env()['PYTHONPATH']}{os.pathsep}{SRC.parent}", *argv]
 
 
 class Programs:
@@ -133,7 +126,7 @@ class State:
 
 async def start_with_a_user(run):
     """Return a cluster that only the release has touched, and the options that log clients in."""
-    cluster = await released_cluster(run, RELEASE)
+    cluster = released_cluster(run)
 
     async def command(line):
         where = ["--store", cluster.store, "--metadata", cluster.metadata]
@@ -150,10 +143,10 @@ async def start_with_a_user(run):
 
 
 @scenario()
-async def upgrade_to_replicas(run):
-    """Upgrade a cluster of 0.5.0 under clients of both versions, and then use a replica."""
+async def upgrade_with_clients(run):
+    """Upgrade a cluster under clients of both versions, and then use a replica."""
     cluster, login = await start_with_a_user(run)
-    load = await ReleasedLoad(run, cluster.brokers, cluster.addresses, **PLAN | login).start()
+    load = await Load(run, cluster.brokers, cluster.addresses, **PLAN | login).start()
     programs, partitions = Programs(run, load.plan), load.plan.partitions
     await programs.progress()
     for member in cluster.members:

@@ -1,4 +1,4 @@
-"""Writes and reads one channel, with calls that 0.5.0 has too: ``PROGRAM PLAN HISTORY NAME``.
+"""Writes and reads one channel, with calls that the previous release has too: ``PROGRAM PLAN HISTORY NAME``.
 
 Each round sends the same messages to every partition, and then broadcasts one. SIGUSR1 ends the
 rounds, and any error ends the program.

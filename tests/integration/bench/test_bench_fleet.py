@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from benchmarks.lasting.bucket import GO, NEEDS_GO
-from tests.faults.surroundings import NEWEST
+from tests.integration.released_kit import PREVIOUS
 from tests.processes import COMMAND, SRC, clean_env
 
 NO_DELAY = "--up-flag=--kafka-rebalance-delay-ms=0"
@@ -71,10 +71,9 @@ def test_every_message_is_right_after_a_deployment_and_a_kill(case, tmp_path):
 @pytest.mark.slow
 @needs_go
 @pytest.mark.parametrize("mode", ["object", "quorum"])
-@pytest.mark.parametrize("release", ["b1a14c03", NEWEST])
-def test_every_message_is_right_after_a_rolling_upgrade(release, mode, tmp_path):
+def test_every_message_is_right_after_a_rolling_upgrade(mode, tmp_path):
     fleet = "--producers 100 --rate 500 --partitions 24 --idle 200 --life 30 --servers 3 --tls"
-    upgrade = f"--release {release} --upgrade --mode {mode} --kill-at 10 --seconds 120"
+    upgrade = f"--release {PREVIOUS} --upgrade --mode {mode} --kill-at 10 --seconds 120"
     _, whole = run_with_real_clients(f"failover {fleet} {upgrade}", tmp_path)
     assert (whole["failed"], whole["unacked"]) == (0, 0)
 

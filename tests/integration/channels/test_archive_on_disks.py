@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import subprocess
-import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.integration.released_kit import released_env
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
@@ -63,17 +60,6 @@ async def test_slices_of_all_storages_survive_maintenance_and_a_backup(tmp_path)
             await asyncio.to_thread(first.json, *words)
         await asyncio.to_thread(first.json, "doctor")
         assert await payloads(channel) == [b"here", b"there"]
-
-    old = [sys.executable, "-m", "woodpecker", "--store", str(tmp_path / "first")]
-    done = subprocess.run(
-        [*old, "backup", str(tmp_path / "by-old")],
-        env=released_env("81fc9c8"),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert "checkpoints format 2 was written by a newer version" in done.stderr
-    assert not (tmp_path / "by-old" / "backup.json").exists()
 
     async with wp.connect(tmp_path / "first") as store:
         await store.delete_log(LOG, force=True)

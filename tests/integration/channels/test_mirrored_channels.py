@@ -113,7 +113,7 @@ async def test_even_a_commit_of_the_same_offset_ends_the_copying_of_a_group(serv
 
 
 async def test_a_released_client_reads_across_gaps(service, tmp_path):
-    env = released_env("27bd2caa")
+    env = released_env()
     command = [
         sys.executable,
         "-c",

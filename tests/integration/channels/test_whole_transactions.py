@@ -4,13 +4,11 @@ import asyncio
 import signal
 import sys
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
-import pytest
-from tests.integration.released_kit import ROOT, released_env
+from tests.integration.released_kit import ROOT
 from tests.integration.streaming_kit import up
 from tests.processes import output_of
-from tests.unit.streaming.test_whole_batches import ROWS, lists_of, strictly, write
+from tests.unit.streaming.test_whole_batches import lists_of
 
 import woodpecker as wp
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -18,15 +16,7 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
-RELEASE = "b1a14c03"
 LARGE = [b"%8d" % number * 8192 for number in range(1024)]
-OLD_READER = """
-import sys, woodpecker as wp
-assert wp.__version__ == "0.5.0"
-with wp.blocking.streaming.connect(sys.argv[1]) as client:
-    batches = client.open_channel("rows").consume_batches(end="tail", credit_bytes=1)
-    print([len(batch) for batch in batches])
-"""
 # The example's client without `joins`, and then also with an `instance` like the Python client's.
 OTHER_READER = """
 import runpy, sys
@@ -66,8 +56,6 @@ async def read_in_every_way(server):
                 end="tail", credit_bytes=1
             )
             assert await lists_of(batches) == [LARGE]
-    argv = sys.executable, "-c", OLD_READER, server.address
-    assert await output_of(argv, env=released_env(RELEASE)) == "[1024]\n"
 
 
 async def test_the_largest_transaction_is_one_list_at_the_tail_and_from_the_archive(tmp_path):
@@ -102,29 +90,3 @@ async def test_a_client_with_grpcs_default_limit_reads_a_larger_transaction(tmp_
         example = ROOT / "examples/any_language.py"
         argv = sys.executable, "-c", OTHER_READER, str(example), server.address
         assert await output_of(argv) == "96\n96\n"
-
-
-async def test_a_leader_of_the_release_serves_all_but_a_strict_reader(tmp_path):
-    server = up(tmp_path)
-    path = released_env(RELEASE)["PYTHONPATH"]
-    server.argv = ["env", f"PYTHONPATH={path}", *server.argv, "--kafka", "off"]
-    async with running(server) as client:
-        channel = await client.create_channel("rows")
-        written = await write(channel)
-        assert await lists_of(channel.consume_batches(end="tail")) == written
-        parts = await lists_of(channel.consume_batches(end="tail", credit_bytes=1))
-        assert sum(parts, []) == [b"first", *ROWS, *ROWS, b"last"]  # noqa: RUF017
-        with pytest.raises(wp.InvalidRequest, match=r"runs version 0\.5\.0 or older"):
-            await anext(strictly(channel))
-        with pytest.raises(wp.InvalidRequest, match=r"runs version 0\.5\.0 or older"):
-            await channel.replica(len)
-        async with channel.consume_batches() as batches:
-            await anext(batches)
-            (stored,) = await batches.positions()
-        assert await lists_of(channel.consume_batches([stored], end="tail")) == written[1:]
-        await client.delete_channel("rows")
-        await write(channel := await client.create_channel("rows"))
-        # That leader checks no origins, and wants a position with a higher term tried again.
-        for position in (stored, replace(stored, term=stored.term + 1).of(stored.origin)):
-            with pytest.raises(wp.InvalidRequest, match="does not belong to 'rows'"):
-                await anext(channel.consume(position))

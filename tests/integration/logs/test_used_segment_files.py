@@ -8,7 +8,6 @@ import sys
 from zlib import crc32
 
 import pytest
-from tests.integration.released_kit import released_env
 from tests.processes import clean_env
 
 import woodpecker as wp
@@ -96,17 +95,14 @@ async def test_a_file_whose_blocks_went_to_a_bucket_is_kept(client, tmp_path):
         assert await read_all(log) == [OLD, b"new"]
 
 
-@pytest.mark.parametrize("version", ["this", "released"])
-async def test_a_take_over_ends_before_the_old_blocks_and_a_sweep_finds_spares(
-    client, tmp_path, version
-):
+async def test_a_take_over_ends_before_the_old_blocks_and_a_sweep_finds_spares(client, tmp_path):
     log = await trimmed(client, await sealed(client, 2, b"x" * 70_000))
     writer = await log.open_writer()
     await writer.append(b"first")
     await writer.append(b"second")
     await writer.append(b"y" * 70_000)  # a sound old block with the next number follows
     assert len(with_old_bytes(tmp_path)) == 2
-    env = clean_env() if version == "this" else released_env()
+    env = clean_env()
     argv = [sys.executable, "-c", TAKE_OVER, tmp_path / "store"]
     await asyncio.to_thread(subprocess.run, argv, env=env, check=True, timeout=100)
     with pytest.raises(wp.Fenced):

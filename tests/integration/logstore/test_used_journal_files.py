@@ -2,12 +2,9 @@
 
 import asyncio
 import shutil
-import subprocess
-import sys
 from itertools import product
 
 import pytest
-from tests.integration.released_kit import released_env
 from tests.unit.log.journal.node_kit import NAME, Writer
 
 from woodpecker.base.host.filesystems import LOCAL_FILE_SYSTEMS
@@ -21,18 +18,6 @@ from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules import spares
 
 SETTINGS = NodeSettings(node="n1", file_bytes=1 << 20, keep_free_bytes=0)
-START_AND_STOP = """
-import asyncio, pathlib, sys
-from woodpecker.log.journal.disk_files import DirectoryDisk
-from woodpecker.log.journal.node import Node
-from woodpecker.log.journal.settings import NodeSettings
-from woodpecker.base.runtime.runtime import SystemRuntime
-async def main():
-    settings = NodeSettings(node="n1", file_bytes=1 << 20, keep_free_bytes=0)
-    node = await Node.open(DirectoryDisk(pathlib.Path(sys.argv[1])), SystemRuntime(), settings=settings)
-    await node.close()
-asyncio.run(main())
-"""
 
 
 class Used:
@@ -144,16 +129,6 @@ async def test_the_mark_that_a_lost_write_leaves_is_not_the_end(used, is_torn):
         after[max(last)] = last[max(last)]
     after[min(changed)] = changed[min(changed)]
     assert not (await used.started(used.crashed(b"".join(after))))[1]
-
-
-@pytest.mark.parametrize("has_crashed", [False, True])
-async def test_the_released_version_starts_from_them(used, tmp_path, has_crashed):
-    path = used.crashed() if has_crashed else used.path
-    await used.node.close()
-    assert {one.suffix for one in used.path.iterdir()} == {"", ".journal"}
-    argv, env = [sys.executable, "-c", START_AND_STOP, path], released_env()
-    await asyncio.to_thread(subprocess.run, argv, env=env, check=True, timeout=100)
-    assert await used.started(path) == (used.blocks, not has_crashed)
 
 
 async def test_a_node_that_stops_while_it_makes_a_file_leaves_no_old_records(used):

@@ -1,4 +1,4 @@
-"""A program for the client of 27bd2caa, which opens all its handles before their log is split.
+"""A program for the previous release, which opens all its handles before their log is split.
 
 ``python split_program.py ADDRESS KEY`` prints "ready", and keeps busy until its input ends. It then
 uses the handles that were idle, and fails unless every reader got every message once.

@@ -1,10 +1,9 @@
-"""Released versions keep the logs that they use, and cannot harm a log with indexed segments."""
+"""A store from before indexed segments keeps its formats until it is upgraded."""
 
 import asyncio
 import subprocess
 import sys
 
-import pytest
 from tests.integration.released_kit import released_env
 
 import woodpecker as wp
@@ -12,18 +11,6 @@ from woodpecker.base.security.credentials import Access
 from woodpecker.cli.cluster.upgrade import _raise_level
 from woodpecker.log.rules import indexing
 
-OLD_PROGRAM = """
-import asyncio, sys
-import woodpecker as wp
-
-async def main():
-    async with wp.connect(sys.argv[1], background=False) as client:
-        print((await client.run_background()).errors["indexed"])
-        async with await (await client.open_log("shared")).open_writer() as writer:
-            await writer.append(b"old")
-
-asyncio.run(main())
-"""
 OLD_SERVICE = """
 import asyncio, sys
 import woodpecker as wp
@@ -37,28 +24,6 @@ async def main():
 
 asyncio.run(main())
 """
-
-
-@pytest.mark.parametrize("release", ["73890b9", "27bd2caa"])
-async def test_a_released_version_shares_the_store(release, tmp_path, monkeypatch):
-    monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
-    monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
-    url, env = f"file://{tmp_path}/store", released_env(release)
-    async with wp.connect(url, background=False) as client:
-        indexed = await client.create_log("indexed", mode="object")
-        shared = await client.create_log("shared", mode="object")
-        async with await indexed.open_writer() as writer:
-            await writer.append(b"new")
-        await client.run_background()
-        command = [sys.executable, "-c", OLD_PROGRAM, url]
-        output = await asyncio.to_thread(subprocess.check_output, command, env=env, text=True)
-        assert "newer version" in output
-        await client.run_background()
-        assert [one.is_rewritten for one in (await shared.describe()).segments] == [True]
-        await indexed.export(str(tmp_path / "export"))
-        await client.import_log("copy", str(tmp_path / "export"))
-        for log in (indexed, await client.open_log("copy")):
-            assert [entry.payload async for entry in log.read()] == [b"new"]
 
 
 async def test_a_released_store_has_no_indexed_segment_until_it_is_upgraded(tmp_path, monkeypatch):

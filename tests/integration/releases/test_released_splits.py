@@ -42,7 +42,7 @@ async def split_off(client, numbers):
 
 
 async def test_busy_and_idle_handles_of_a_released_client_follow_two_splits(tmp_path):
-    env, service = released_env("a67b9443"), Secured(tmp_path)
+    env, service = released_env(), Secured(tmp_path)
     server = service.process
     server.argv += ["--pchannels", "1"]
     try:

@@ -8,13 +8,10 @@ import uuid
 
 import pytest
 from prometheus_client import CollectorRegistry
-from tests.integration.cluster_kit import command
-from tests.integration.released_kit import released_env
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.server.backup_metrics import BackupCollector
-from woodpecker.streaming import Standalone
 
 
 def test_a_store_in_a_directory_is_backed_up_to_a_bucket_and_restored_there(
@@ -55,17 +52,6 @@ async def test_the_metric_appears_with_the_first_backup(tmp_path, monkeypatch):
         while registry.get_sample_value("woodpecker_backup_age_seconds") is None:
             await asyncio.sleep(0.01)
         watching.cancel()
-
-
-async def test_the_last_release_refuses_a_backup_of_level_6_before_it_imports_a_log(tmp_path):
-    original, backup, restored = (str(tmp_path / name) for name in ("store", "backup", "restored"))
-    async with wp.connect(original) as store, Standalone(store) as alone, alone.connect() as client:
-        await client.create_channel("orders")
-    await asyncio.to_thread(Cli(original).ok, "backup", backup)
-    older = released_env("6b252928")
-    assert b"newer version" in command("--store", restored, "restore", backup, env=older, code=3)
-    async with wp.connect(restored) as store:
-        assert await store.list_logs() == []
 
 
 @pytest.mark.slow

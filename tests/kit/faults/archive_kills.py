@@ -61,7 +61,7 @@ ROUNDS = re.compile(
 async def archive_kills(run: Run, kills: int, mode: str) -> None:
     """Kill, trim and split while several rounds of archiving are in flight. It is always heavy."""
     run.is_heavy = True
-    cluster = await Cluster(run, settings=SETTINGS | ({} if run.release else BOUND)).start(3)
+    cluster = await Cluster(run, settings=SETTINGS | BOUND).start(3)
     load = await cluster.load(
         clients=(*ALL, "retention"), rate=9, burst=3, pace_s=0.8, sizes=(500, 5000)
     )

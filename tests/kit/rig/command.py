@@ -10,7 +10,7 @@ import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -24,7 +24,6 @@ from tests.kit.rig.run import Run
 
 SKIPPED = 3
 Flag = tuple[str, dict[str, Any]]
-Releases = Callable[[str], Mapping[str, str]]
 Function = TypeVar("Function", bound=Callable[..., Awaitable[None]])
 
 
@@ -63,8 +62,8 @@ def scenario(
         why_not: returns what this machine lacks for it, if anything.
         launcher: runs the given command elsewhere, as in new namespaces, and returns its exit
             code. The command's last word is the run's directory.
-        has_cluster: it uses a ``Cluster``, so that ``--heavy`` and ``--release`` apply. It fails
-            unless its load has every kind of client.
+        has_cluster: it uses a ``Cluster``, so that ``--heavy`` applies. It fails unless its load
+            has every kind of client.
     """
 
     def register(function: Function) -> Function:
@@ -76,13 +75,13 @@ def scenario(
     return register
 
 
-def _parser(module: str, *, has_releases: bool) -> argparse.ArgumentParser:
+def _parser(module: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=f"python -m {module}",
         description="Strikes real processes with faults. The exit code is 0 if every check held, "
         f"and {SKIPPED} if this machine cannot run the scenario.",
     )
-    parser.set_defaults(heavy=False, release="", refuse=parser.error)
+    parser.set_defaults(heavy=False, refuse=parser.error)
     runs = parser.add_subparsers(dest="run", metavar="SCENARIO")
     for name, one in SCENARIOS.items():
         text = one.function.__doc__ or ""
@@ -98,15 +97,13 @@ def _parser(module: str, *, has_releases: bool) -> argparse.ArgumentParser:
         add("--inside", type=Path, help=argparse.SUPPRESS)
         if one.has_cluster:
             add("--heavy", action="store_true", help="strike during archiving, merging and freeing")
-        if one.has_cluster and has_releases:
-            add("--release", default="", metavar="COMMIT", help="run the members of this commit")
     return parser
 
 
-def main(module: str, argv: Sequence[str] | None = None, releases: Releases | None = None) -> int:
-    """Be ``python -m MODULE``. ``releases`` returns the environment that selects a commit."""
+def main(module: str, argv: Sequence[str] | None = None) -> int:
+    """Be ``python -m MODULE``."""
     words = list(sys.argv[1:] if argv is None else argv)
-    parser = _parser(module, has_releases=releases is not None)
+    parser = _parser(module)
     options, unknown = parser.parse_known_args(words)
     if unknown:
         # argparse would print the general usage, which lacks the scenario's options.
@@ -116,7 +113,7 @@ def main(module: str, argv: Sequence[str] | None = None, releases: Releases | No
         return 0
     if options.inside:
         given = words[: words.index("--inside")]
-        return _play(options, options.inside, f"{parser.prog} {shlex.join(given)}", releases)
+        return _play(options, options.inside, f"{parser.prog} {shlex.join(given)}")
     chosen = SCENARIOS[options.run]
     if chosen.why_not and (reason := chosen.why_not()):
         say(f"skipped: {reason}")
@@ -128,7 +125,7 @@ def main(module: str, argv: Sequence[str] | None = None, releases: Releases | No
     directory = Path(tempfile.mkdtemp(prefix="woodpecker-", dir=options.directory)).resolve()
     say(f"seed {options.seed}, data in {directory}")
     if chosen.launcher is None:
-        code = _play(options, directory, again, releases)
+        code = _play(options, directory, again)
     else:
         code = chosen.launcher([sys.executable, "-m", module, *words, "--inside", str(directory)])
         if code and not (directory / "report.json").exists():
@@ -140,14 +137,10 @@ def main(module: str, argv: Sequence[str] | None = None, releases: Releases | No
     return code
 
 
-def _play(
-    options: argparse.Namespace, directory: Path, again: str, releases: Releases | None
-) -> int:
+def _play(options: argparse.Namespace, directory: Path, again: str) -> int:
     directory.mkdir(parents=True, exist_ok=True)
     run = Run(directory, Report(title=options.run, seed=options.seed, command=again))
-    run.is_heavy, run.has_targets, run.release = options.heavy, not options.untimed, options.release
-    if releases and run.release:
-        run.env |= releases(run.release)
+    run.is_heavy, run.has_targets = options.heavy, not options.untimed
     chosen = SCENARIOS[options.run]
     if chosen.has_cluster:
         run.needed_clients = {one for one in ALL if HAS_KAFKA or one not in ONLY_KAFKA}

@@ -74,7 +74,7 @@ def headers_text(pairs: Iterable[tuple[str, bytes | None]]) -> str:
 
 
 class Got(NamedTuple):
-    """A delivery. The earliest releases tell native readers no offset.
+    """A delivery.
 
     The worker in Java notes neither headers nor timestamps.
     """

@@ -59,8 +59,7 @@ class Run:
 
     Attributes:
         stack: ends what the scenario has started, after the last check.
-        release: the commit that the members run, or "" for this version.
-        env: added to the environment of every member. It selects that release.
+        env: added to the environment of every member. Its PYTHONPATH selects a release.
         is_heavy: the load is heavy, and faults wait for archiving, merging and freeing.
         has_targets: a missed ``target`` fails the run. Tests turn that off.
         needed_clients: the run fails unless its loads have these.
@@ -71,7 +70,7 @@ class Run:
         self.directory, self.report = directory, report
         self.rng = random.Random(report.seed)
         self.stack = AsyncExitStack()
-        self.release, self.env = "", dict[str, str]()
+        self.env = dict[str, str]()
         self.is_heavy, self.has_targets, self.patience_s = False, True, PATIENCE_S
         self.needed_clients: set[str] = set()
         self.loads: list[Clients] = []
@@ -139,8 +138,7 @@ class Run:
         if not self.is_heavy:
             return
         before = [(cluster, await cluster.work()) for cluster in self.clusters]
-        # Releases up to 0.3.0 do not count their merges.
-        wanted = {"archiving", "freeing", *([] if self.release else ["merging"])}
+        wanted = {"archiving", "freeing", "merging"}
 
         async def missing() -> list[str]:
             for cluster, done in before:

@@ -94,7 +94,7 @@ async def test_the_last_release_loads_the_pickles_of_positions_and_messages():
         "print(position, message.position.seq)"
     )
     argv = sys.executable, "-c", program, pickle.dumps((PLACED, message)).hex()
-    assert await output_of(argv, env=released_env("a67b9443")) == f"{PLACED} 9\n"
+    assert await output_of(argv, env=released_env()) == f"{PLACED} 9\n"
 
 
 @on_virtual_time

@@ -163,7 +163,7 @@ queues --seconds 0.5 --workers 3 --ordered key --kafka-jars jars"""
 
 def test_the_released_command_lines_are_accepted_and_listed(capsys):
     assert main([]) == 0
-    listed, parser = capsys.readouterr().out, command._parser("faults", has_releases=False)
+    listed, parser = capsys.readouterr().out, command._parser("faults")
     for line in RELEASED.splitlines():
         options = parser.parse_args(shlex.split(f"{line} --seed 1 --directory here --keep"))
         assert f"    {options.run}" in listed

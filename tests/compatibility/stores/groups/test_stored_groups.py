@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from tests.integration.released_kit import released_env
 from tests.unit.streaming.oauth_kit import PODS, Issuer
 
 import woodpecker as wp
@@ -37,11 +35,3 @@ async def test_the_stored_keys_admit_a_token_of_their_time_to_its_groups(unpacke
     assert authorizer.refusal(Action.READ, "orders.new", caller) is None
     assert authorizer.refusal(Action.WRITE, "bills", caller) is None
     assert authorizer.refusal(Action.READ, "orders.cards", caller)
-
-
-def test_the_last_release_refuses_to_rewrite_the_rules(unpacked):
-    argv = [sys.executable, "-m", "woodpecker", "--store", unpacked / "store", "user", "add", "a"]
-    env = released_env("e1653240")
-    done = subprocess.run(argv, env=env, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode
-    assert "saccess format 4 was written by a newer version" in done.stderr

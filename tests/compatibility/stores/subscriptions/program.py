@@ -1,4 +1,4 @@
-"""A program that runs with the client of 27bd2caa and with today's.
+"""Continues the readers of the stored sample.
 
 ``python program.py ADDRESS MOST`` lets each reader finish up to ``MOST`` of its messages, and prints
 their numbers.

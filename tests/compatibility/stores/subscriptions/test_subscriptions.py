@@ -1,4 +1,4 @@
-"""The subscriptions and queues that 27bd2caa stored continue exactly, also with its own client."""
+"""The subscriptions and queues that 27bd2caa stored continue exactly."""
 
 from __future__ import annotations
 
@@ -10,26 +10,20 @@ from pathlib import Path
 import pytest
 from tests.compatibility.stores.service.contents import ask
 from tests.compatibility.stores.subscriptions import program
-from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
 from tests.processes import clean_env
-from tests.tiers import first_in_ci
 
-RELEASE = "27bd2caa"
-ARCHIVE = Path(__file__).with_name(f"{RELEASE}.tar.xz")
+ARCHIVE = Path(__file__).with_name("27bd2caa.tar.xz")
 
 
-@pytest.mark.parametrize(
-    ("source", "client"),
-    [*first_in_ci(1, [("store", RELEASE), ("store", "current")]), ("backup", "current")],
-)
-async def test_each_reader_gets_what_it_had_left_exactly_once(tmp_path, source, client):
+@pytest.mark.parametrize("source", ["store", "backup"])
+async def test_each_reader_gets_what_it_had_left_exactly_once(tmp_path, source):
     subprocess.run(["tar", "-C", tmp_path, "-xf", ARCHIVE], check=True)
     store, server = tmp_path / "store", up(tmp_path)
     if source == "backup":
         store.rename(tmp_path / "original")
         ask(store, "restore", str(tmp_path / "backup"))
-    env = released_env(RELEASE) if client == RELEASE else clean_env()
+    env = clean_env()
     finished = {name: [] for name in program.READERS}
 
     def finish(most):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 from tests.faults.kubernetes.description import Description
-from tests.faults.surroundings import NEWEST
+from tests.integration.released_kit import PREVIOUS
 from tests.kit.rig.report import say
 from tests.kit.rig.run import POLL_S, TIED
 from tests.processes import clean_env, running
@@ -92,7 +92,7 @@ def started(dns_ttl_s=DNS_TTL_S):
 def _build_images():
     log = STATE / "logs/images"
     say(f"building the images, which takes minutes the first time: see {log}")
-    argv = TIED.command(["bash", str(HERE / "images.sh"), str(CACHE), NEWEST])
+    argv = TIED.command(["bash", str(HERE / "images.sh"), str(CACHE), PREVIOUS])
     with log.open("w") as file:
         code = subprocess.call(argv, cwd=ROOT, stdout=file, stderr=file, timeout=BUILD_S)
     assert code == 0, f"the images were not built: {log.read_text()[-3000:]}"
@@ -102,7 +102,7 @@ def _describe():
     description = Description(
         kubeconfig=str(STATE / "kubeconfig"),
         image=f"{IMAGE}:new",
-        old_image=f"{IMAGE}:{NEWEST}",
+        old_image=f"{IMAGE}:{PREVIOUS}",
         store="s3://bucket",
         variables={
             "AWS_ACCESS_KEY_ID": MinioServer.ACCESS_KEY,

@@ -2,8 +2,6 @@
 
 The rule is that every group then reads here what it would have read from the source. The source
 itself is the reference. Run ``python -m tests.unit.tools.mirror.moves FIRST COUNT`` to try more seeds.
-
-This file also runs with the code and the kits of release 6b252928, which has no findings.
 """
 
 # ruff: noqa: T201  this is also a command
@@ -11,7 +9,6 @@ This file also runs with the code and the kits of release 6b252928, which has no
 from __future__ import annotations
 
 import asyncio
-import inspect
 import itertools
 import random
 import sys
@@ -36,7 +33,6 @@ from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.link import Link
 from woodpecker.tools.mirror.source import Source
 
-HAS_FINDINGS = "on_verdict" in inspect.signature(promotion.promote).parameters
 TOPICS, GROUPS, USERS = ("a", "b", "c"), ("g", "h"), ("ann", "bob")
 LIMITS = (("retention.bytes", "1000"), ("retention.ms", "20000"), ("cleanup.policy", "compact"))
 # The archiver copies messages after two minutes at most, and only then applies a size limit.
@@ -123,7 +119,7 @@ class Move:
 
     def __init__(self, seed, source, target):
         self.rng, self.source, self.target = random.Random(seed), source, target
-        self.with_acls = HAS_FINDINGS and seed % 3 == 2
+        self.with_acls = seed % 3 == 2
         self.partitions = {name: self.rng.choice((1, 2)) for name in TOPICS}
         self.mirrored, self.promoted, self.limits = [], [], {}
         self.moved = {}  # where each service that has moved expects to resume, by partition
@@ -292,7 +288,7 @@ class Move:
     async def promote(self, wave):
         """Return the findings that refuse the promotion, or None if it succeeds."""
         link, verdicts = self.link(), []
-        options = {"on_verdict": verdicts.append} if HAS_FINDINGS else {}
+        options = {"on_verdict": verdicts.append}
         options |= {"acls": self.acl_copier(link)} if self.with_acls else {}
         topics = [one for one in await link.mirrors.topics() if one.name in wave]
         try:
@@ -320,8 +316,7 @@ class Move:
                 await self.remedy(one)
             if not findings:
                 await self.copy()
-        if HAS_FINDINGS:
-            raise BrokenRuleError("the remedies do not work", self.history[-1])
+        raise BrokenRuleError("the remedies do not work", self.history[-1])
 
     async def remedy(self, finding):
         kind, name = finding.kind, finding.subject
@@ -489,26 +484,6 @@ def run_seed(seed):
     return virtual.run(run())
 
 
-def find_known_faults(seeds=200):
-    """Search until each fault of release 6b252928 has shown itself, and return those that have not."""
-    missing = {LOST_MESSAGES, SHARED_GROUP, DELETED_OFFSET}
-    for seed in range(seeds):
-        try:
-            run_seed(seed)
-        except BrokenRuleError as error:
-            rule, details = error.args
-            # Old messages also go by age, but the known fault is the one with the size.
-            is_by_age = rule == LOST_MESSAGES and ("'20000'" in details or "compact" in details)
-            if rule in missing and not is_by_age:
-                missing.remove(rule)
-                print(f"seed {seed}: {rule}: {details}", flush=True)
-        if not missing:
-            break
-    return sorted(missing)
-
-
 if __name__ == "__main__":
-    if sys.argv[1:] == ["--known-faults"]:
-        sys.exit(", ".join(find_known_faults()) or None)
     first, count = map(int, sys.argv[1:])
     print(dict(sum(map(run_seed, range(first, first + count)), Counter())))

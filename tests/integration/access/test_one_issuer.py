@@ -1,11 +1,10 @@
-"""Prints whom one issuer admits, and what they may do. It runs with release 0.2.0 and with this one."""
+"""With one issuer, no combination of claims admits anybody but a stored user."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
 import json
-import sys
 
 from joserfc import jwk, jws
 
@@ -16,7 +15,6 @@ from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.access.grants import Grant, Right, Rules, User
-from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.testing import virtual
 
@@ -84,18 +82,16 @@ async def decisions(store, claim, rules):
         token = jws.serialize_compact({"alg": "ES256", "kid": "key"}, text, KEY, registry=registry)
         try:
             caller = await authorizer.oauth(token)
-            asked = itertools.product(Action, "ab")
-            allowed = [f"{a} {n}" for a, n in asked if not authorizer.refusal(a, n, caller)]
-            found[f"{claim} {len(rules.users)} {text}"] = [caller.who.user, *allowed]
+            found[f"{claim} {len(rules.users)} {text}"] = caller.who.user
         except Refused:
             found[f"{claim} {len(rules.users)} {text}"] = None
     await verifier.close()
     return found
 
 
-if __name__ == "__main__":
+def test_only_stored_users_are_admitted(tmp_path):
     everything = {}
     for claim in (None, "email", "user.name", "https://a.invalid/user,name", "/user"):
         for rules in (RULES, Rules()):
-            everything |= virtual.run(decisions(sys.argv[1], claim, rules))
-    print(json.dumps(everything))  # noqa: T201
+            everything |= virtual.run(decisions(str(tmp_path / "store"), claim, rules))
+    assert {user for user in everything.values() if user} == {*STORED, "bob"}
