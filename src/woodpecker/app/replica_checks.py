@@ -171,7 +171,7 @@ async def read_channels(env: Environment) -> Channels:
         log = Log(env, manifest.name, manifest.log_id)
         fold = await checkpoints.load_checkpoint(records, log, env.runtime)
         end = max(fold.next_seq, await acknowledged_tail(env, log.name, log.log_id))
-        await checkpoints.fold_rest(log, fold, end, checkpoints.Progress())
+        await checkpoints.fold_rest(log, fold, end, checkpoints.ReplayProgress())
         await channels.add(log, fold)
     return channels
 

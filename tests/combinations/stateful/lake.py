@@ -32,7 +32,7 @@ class Snapshot:
     Another tool's snapshot does not store ``progress``, which is then that of the table's property.
     """
 
-    progress: rules.Progress
+    progress: rules.SinkProgress
     rows: list[Row] = field(default_factory=list)
     ids: list[rules.RowId] = field(default_factory=list)
     is_foreign: bool = False

@@ -73,7 +73,7 @@ from woodpecker.log.rules.register import (
     ProducerState,
     Register,
 )
-from woodpecker.log.rules.snapshots import Snapshot
+from woodpecker.log.rules.snapshots import StoredSnapshot
 from woodpecker.log.rules.standby import Heartbeats
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.broadcast_origin import with_origin
@@ -548,14 +548,14 @@ HEARTBEATS = Heartbeats(epoch=3, sent=17, asked=48, nonce=TOKEN)
 OWNER = Owner(replica="state", channel="rows", created_tick=1_700_000_000_000_000)
 SNAPSHOT_HEAD = Head(
     owner=OWNER,
-    snapshot=Snapshot(seq=2, token=TOKEN, parts=9, digest=DIGEST),
+    snapshot=StoredSnapshot(seq=2, token=TOKEN, parts=9, digest=DIGEST),
     places=(Place(90, 1, 1_700_000_000_000_900, 80, 3, 7, OWNER.created_tick, (40, 2)), Place(0)),
     messages=61,
 )
 LISTING = Listing(owner=OWNER, kept=(SNAPSHOT_HEAD.snapshot,))
 SNAPSHOTS = (
-    Snapshot(seq=200, token=TOKEN, parts=9, digest=DIGEST),
-    Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
+    StoredSnapshot(seq=200, token=TOKEN, parts=9, digest=DIGEST),
+    StoredSnapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
 )
 
 ACCESS_NOTE = AccessNote(

@@ -22,7 +22,7 @@ from woodpecker.streaming.core.batch_meta import (
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, RecordPosition
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
-from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
+from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, TxnOutcome
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 from woodpecker.streaming.core.values import Position
 
@@ -72,8 +72,8 @@ FOLD = Fold(
             last_number=2,
             open=(90,),
             verdicts=(
-                Verdict(epoch=3, number=0, position=Position(80, 0, 70, 60, 5), count=4),
-                Verdict(epoch=3, number=1, reason="expired"),
+                TxnOutcome(epoch=3, number=0, position=Position(80, 0, 70, 60, 5), count=4),
+                TxnOutcome(epoch=3, number=1, reason="expired"),
             ),
             dropped=(3, -1),
         )

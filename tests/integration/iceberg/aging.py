@@ -48,7 +48,7 @@ def simulate(count):
             merged = sum(manifests[one][0] for one in chosen), 0
             manifests = [merged, *(one for n, one in enumerate(manifests) if n not in chosen)]
         manifests.insert(0, (1, 0))
-        snapshots[at] = upkeep.Snapshot(at - 1, at * COMMIT_MS, is_of_sink=True)
+        snapshots[at] = upkeep.IcebergSnapshot(at - 1, at * COMMIT_MS, is_of_sink=True)
         # The sink expires as soon as one in twenty is due. This only asks less often.
         if len(snapshots) > upkeep.MOST_SNAPSHOTS * 1.06:
             for one in upkeep.expired(snapshots, {"main": upkeep.Ref(at)}, {}, at * COMMIT_MS):

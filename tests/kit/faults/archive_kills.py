@@ -156,7 +156,7 @@ async def fold_of(store: wp.Client, log: wp.Log) -> Fold:
     """Read a log's fold. Raises: Corrupt, NotFound, OutOfRange: also if it is trimmed meanwhile."""
     records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
     fold = await checkpoints.load_checkpoint(records, log, store.environment.runtime)
-    await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress())
+    await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.ReplayProgress())
     return fold
 
 

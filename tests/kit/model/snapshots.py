@@ -14,7 +14,7 @@ from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
 from woodpecker.log.rules import snapshots
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 
 NAME = "state"
 UPLOAD, LIST, READ, TRIM, DELETE = "uploads", "lists", "reads the list", "trims", "deletes garbage"
@@ -70,7 +70,7 @@ class SnapshotsModel(Model[State]):
             if saver.done == len(self.steps):
                 continue
             step = self.steps[saver.done]
-            own = Snapshot(seq=self.seqs[number], token=f"{number:032x}", parts=1, digest="")
+            own = StoredSnapshot(seq=self.seqs[number], token=f"{number:032x}", parts=1, digest="")
             changed = saver._replace(done=saver.done + 1)
             if step == READ:
                 changed = changed._replace(kept=state.kept, position=state.position)
@@ -78,7 +78,7 @@ class SnapshotsModel(Model[State]):
             after = self._after(step, state._replace(savers=savers), saver, own)
             yield f"saver {number} {step}", after
 
-    def _after(self, step: str, state: State, saver: Saver, own: Snapshot) -> State:
+    def _after(self, step: str, state: State, saver: Saver, own: StoredSnapshot) -> State:
         if step == UPLOAD:
             return state._replace(objects=state.objects.union(snapshots.part_names(NAME, own)))
         damaged = state.kept[0] if self.finds_damage and state.kept else None

@@ -19,7 +19,12 @@ from tests.kit.model.checker import Broken, Model
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.tables.iceberg.core import progress as core
-from woodpecker.tables.iceberg.core.progress import PartitionPosition, Progress, RowId, Verdict
+from woodpecker.tables.iceberg.core.progress import (
+    CommitVerdict,
+    PartitionPosition,
+    RowId,
+    SinkProgress,
+)
 
 History = Sequence[tuple[int, str | None]]
 
@@ -100,9 +105,9 @@ Moves = Iterator[tuple[str, State]]
 class Rules:
     """A mutant replaces one of these."""
 
-    stored_progress: Callable[[History, str | None], Progress | None] = core.stored_progress
-    row_to_find: Callable[[History, Progress | None], RowId | None] = core.row_to_find
-    verdict: Callable[[Progress | None, str, Progress | None], Verdict] = core.verdict
+    stored_progress: Callable[[History, str | None], SinkProgress | None] = core.stored_progress
+    row_to_find: Callable[[History, SinkProgress | None], RowId | None] = core.row_to_find
+    verdict: Callable[[SinkProgress | None, str, SinkProgress | None], CommitVerdict] = core.verdict
     is_atomic: bool = True
     checks_snapshot: bool = True
     holds_after_commit: bool = True
@@ -113,8 +118,10 @@ class Rules:
 
 
 @cache
-def _progress(token: int, place: int = 0, sequence: int = 0, first: int | None = None) -> Progress:
-    return Progress(
+def _progress(
+    token: int, place: int = 0, sequence: int = 0, first: int | None = None
+) -> SinkProgress:
+    return SinkProgress(
         channel="c",
         subscription="s",
         payloads="binary",
@@ -149,7 +156,7 @@ class SinkModel(Model[State]):
         is_sorted = state.sinks[0] <= state.sinks[-1]
         return state if is_sorted else state._replace(sinks=state.sinks[::-1])
 
-    def _read_progress(self, table: Table) -> Progress | None:
+    def _read_progress(self, table: Table) -> SinkProgress | None:
         """Return None if a sink would refuse the table, because its positions are unknown."""
         history = [(one.sequence, one.summary) for one in table.history]
         try:
@@ -237,14 +244,14 @@ class SinkModel(Model[State]):
         used.update(commit.token for _, commit in state.requests)
         return next(token for token in count(1) if token not in used)
 
-    def _verdict(self, state: State, sink: Sink) -> Verdict:
+    def _verdict(self, state: State, sink: Sink) -> CommitVerdict:
         stored = self._stored(state.table)
         if stored is None:
-            return Verdict.START_OVER
+            return CommitVerdict.START_OVER
         return self._rules.verdict(_progress(sink.base), str(sink.token), stored)
 
     def _meet_gap(self, state: State, sink: Sink) -> tuple[str, State, Sink]:
-        if self._rules.looks_before_gap and self._verdict(state, sink) is Verdict.START_OVER:
+        if self._rules.looks_before_gap and self._verdict(state, sink) is CommitVerdict.START_OVER:
             return "starts over at a gap", state, Sink()
         if self._allow_gaps or not self._rules.stops_at_gap:
             return "passes a gap", state, sink._replace(place=state.start, is_due=True)
@@ -257,9 +264,9 @@ class SinkModel(Model[State]):
 
     def _commit(self, state: State, sink: Sink) -> tuple[str, State, Sink]:
         match self._verdict(state, sink):
-            case Verdict.DONE:
+            case CommitVerdict.DONE:
                 return "finds its commit", state, Sink(Phase.HOLD, sink.token, sink.place)
-            case Verdict.START_OVER:
+            case CommitVerdict.START_OVER:
                 return "starts over", self._closed(state, sink), Sink()
         base = self._stored(state.table)
         earlier = base.first_row.seq if base and base.first_row else None
@@ -328,24 +335,28 @@ class SinkModel(Model[State]):
             yield f"a trim removes message {state.start}", after._replace(left=left)
 
 
-def _only_in_summary(history: History, _in_property: str | None) -> Progress | None:
+def _only_in_summary(history: History, _in_property: str | None) -> SinkProgress | None:
     return core.stored_progress(history, None)
 
 
-def _only_in_property(_history: History, in_property: str | None) -> Progress | None:
+def _only_in_property(_history: History, in_property: str | None) -> SinkProgress | None:
     return None if in_property is None else core.decode(in_property)
 
 
-def _no_row(_history: History, _stored: Progress | None) -> RowId | None:
+def _no_row(_history: History, _stored: SinkProgress | None) -> RowId | None:
     return None
 
 
-def _despite_other_sinks(_base: Progress | None, commit: str, stored: Progress | None) -> Verdict:
+def _despite_other_sinks(
+    _base: SinkProgress | None, commit: str, stored: SinkProgress | None
+) -> CommitVerdict:
     return core.verdict(stored, commit, stored)
 
 
-def _without_looking(_base: Progress | None, _commit: str, _stored: Progress | None) -> Verdict:
-    return Verdict.TRY
+def _without_looking(
+    _base: SinkProgress | None, _commit: str, _stored: SinkProgress | None
+) -> CommitVerdict:
+    return CommitVerdict.TRY
 
 
 _KILL, _TRIM = Events(kills=1), Events(trims=2)

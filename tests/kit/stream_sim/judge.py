@@ -34,7 +34,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.lineage import Lineage, open_lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
+from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
@@ -238,7 +238,7 @@ async def _first_fold(lineage: Lineage) -> Fold:
     """Compute the fold with which a log began from its ancestors' logs, without any checkpoint."""
     fold = Fold()
     for split, parent in reversed(lineage.ancestors):
-        await fold_rest(parent, fold, split.seq, Progress())
+        await fold_rest(parent, fold, split.seq, ReplayProgress())
         fold = child_fold(fold, split.cession)
     return fold
 
@@ -253,7 +253,7 @@ async def _folds(records: StreamRecords, lineage: Lineage) -> list[Fold]:
         folds.append(decode_checkpoint(memoryview(data), where=ref.object))
     end = await log.tail()
     for fold in folds:
-        await fold_rest(log, fold, end, Progress())
+        await fold_rest(log, fold, end, ReplayProgress())
     return folds
 
 

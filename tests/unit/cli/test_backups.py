@@ -11,7 +11,7 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
-from woodpecker.cli.common.progress import Progress
+from woodpecker.cli.common.progress import ProgressBar
 from woodpecker.tools import backup
 from woodpecker.tools.backup import planning
 
@@ -219,7 +219,7 @@ def test_the_bar_shows_the_total_and_leaves_stdout_to_the_results(capsys, monkey
             return True
 
     monkeypatch.setenv("TERM", "xterm")
-    with Progress(None, terminal := Terminal()) as progress:
+    with ProgressBar(None, terminal := Terminal()) as progress:
         progress.expect(4_000_000)
         progress.advance(1_000_000)
         progress.print("log a")

@@ -20,7 +20,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.txn import records as txn_records
 from woodpecker.streaming.node import sequencer
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
+from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -100,7 +100,7 @@ async def crash(cluster, log=LOG):
     leader, replayed = await leader_of(cluster, log), Fold()
     fold = leader.sequencer.fold.copy()
     await leader.settled()
-    await fold_rest(leader.log, replayed, fold.next_seq, Progress())
+    await fold_rest(leader.log, replayed, fold.next_seq, ReplayProgress())
     assert replayed == fold
 
 

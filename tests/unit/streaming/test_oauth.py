@@ -16,7 +16,7 @@ from woodpecker.streaming.core.access.tokens import (
     FETCH_GAP_MS,
     KEYS_MAX_AGE_MS,
     REFRESH_MS,
-    Verdict,
+    TokenVerdict,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing import virtual
@@ -65,7 +65,7 @@ async def test_forged_and_malformed_tokens_are_refused(issuer, authorizer):
         *("", "..", "opaque", "a.b.c.d.e", "\udc80.é.\0", token + "x" * 20_000),
     ):
         assert "the token is refused" in await refusal(authorizer, text)
-    assert set(authorizer.verifier.verdicts) == {Verdict.ACCEPTED, Verdict.INVALID}
+    assert set(authorizer.verifier.verdicts) == {TokenVerdict.ACCEPTED, TokenVerdict.INVALID}
 
 
 @in_virtual_time

@@ -11,7 +11,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.text import one_line
 from woodpecker.cli.common.session import Session
 from woodpecker.tools.mirror.core.findings import FINAL, GAPS, STOPPED
-from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.core.readiness import Readiness
 from woodpecker.tools.mirror.core.rules import Selection
 
 
@@ -29,7 +29,7 @@ class CheckOptions:
     watch_ms: int
 
 
-def joined(verdicts: Collection[Verdict], allowed: Iterable[str]) -> Verdict:
+def joined(verdicts: Collection[Readiness], allowed: Iterable[str]) -> Readiness:
     """Join the results for several sources, and note each override that had no effect."""
     findings = [one for verdict in verdicts for one in verdict.findings]
     unused = sorted(set(allowed) - {one.key for one in findings})
@@ -38,10 +38,10 @@ def joined(verdicts: Collection[Verdict], allowed: Iterable[str]) -> Verdict:
     notes += [
         f"--allow {key} matches no finding" for key in unused if not key.startswith(f"{GAPS}:")
     ]
-    return Verdict(findings, notes)
+    return Readiness(findings, notes)
 
 
-def as_json(verdict: Verdict) -> dict[str, object]:
+def as_json(verdict: Readiness) -> dict[str, object]:
     """Return the fields ``findings`` and ``notes``."""
     findings = [
         {**asdict(one), "allow": None if one.kind in FINAL else one.key} for one in verdict.findings
@@ -49,7 +49,7 @@ def as_json(verdict: Verdict) -> dict[str, object]:
     return {"findings": findings, "notes": verdict.notes}
 
 
-def print_verdict(verdict: Verdict, warnings: Collection[str] = ()) -> None:
+def print_verdict(verdict: Readiness, warnings: Collection[str] = ()) -> None:
     """Print the notes, and each finding with its remedy. ``warnings`` are kinds that fail nothing."""
     for note in verdict.notes:
         print(one_line(f"note: {note}"))

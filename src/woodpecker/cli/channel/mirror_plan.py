@@ -15,7 +15,7 @@ from woodpecker.tools.mirror.client_config import ClientConfig
 from woodpecker.tools.mirror.core.acls import ChosenAcls
 from woodpecker.tools.mirror.core.facts import Stage
 from woodpecker.tools.mirror.core.findings import NO_ACLS, WARNINGS
-from woodpecker.tools.mirror.core.readiness import Verdict, check
+from woodpecker.tools.mirror.core.readiness import Readiness, check
 from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.plan import PlannedTopic, no_match, planned_topics, scope_of
 from woodpecker.tools.mirror.survey import survey
@@ -60,7 +60,7 @@ class DryRun:
         topics: list[PlannedTopic],
         groups: list[str],
         acls: ChosenAcls | None,
-        verdict: Verdict,
+        verdict: Readiness,
     ) -> None:
         # A pattern without a topic is no error, because such a topic may be created later.
         patterns = self.selection.unmatched([one.topic for one in topics])

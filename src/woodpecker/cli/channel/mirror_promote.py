@@ -12,7 +12,7 @@ from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.requests import Channel
 from woodpecker.tools.mirror import promotion
-from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.core.readiness import Readiness
 from woodpecker.tools.mirror.promotion import Promoted
 from woodpecker.tools.mirror.status import mirrored_topics
 
@@ -26,7 +26,7 @@ NO_OFFSETS = (
 
 def promote_topics(options: CheckOptions, *, force: bool) -> None:
     """Promote the selected topics, and print the findings whether or not they allow it."""
-    verdicts: list[Verdict] = []
+    verdicts: list[Readiness] = []
 
     def show(promoted: list[Promoted]) -> None:
         verdict = joined(verdicts, options.allowed if verdicts else ())
@@ -49,7 +49,11 @@ def promote_topics(options: CheckOptions, *, force: bool) -> None:
 
 
 async def _promote(
-    admin: AdminClient, options: CheckOptions, on_verdict: Callable[[Verdict], None], *, force: bool
+    admin: AdminClient,
+    options: CheckOptions,
+    on_verdict: Callable[[Readiness], None],
+    *,
+    force: bool,
 ) -> list[Promoted]:
     found = await mirrored_topics(admin.mirrors, options.selection)
     topics = [one for own in found.values() for one in own]
@@ -60,7 +64,7 @@ async def _promote(
             f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
         )
     if force:
-        on_verdict(Verdict(notes=[NO_OFFSETS] if topics else []))
+        on_verdict(Readiness(notes=[NO_OFFSETS] if topics else []))
         return earlier + await promotion.force(admin.mirrors, topics)
     promoted = await _promote_checked(admin, options, found, on_verdict) if found else []
     if earlier:
@@ -72,7 +76,7 @@ async def _promote_checked(
     admin: AdminClient,
     options: CheckOptions,
     found: dict[str, list[Channel]],
-    on_verdict: Callable[[Verdict], None],
+    on_verdict: Callable[[Readiness], None],
 ) -> list[Promoted]:
     if len(found) > 1 and not options.source:
         raise InvalidRequest(

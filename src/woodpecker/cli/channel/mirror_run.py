@@ -18,7 +18,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.tools.mirror.acls import AclCopier
 from woodpecker.tools.mirror.client_config import ClientConfig
-from woodpecker.tools.mirror.copier import Copier, Progress
+from woodpecker.tools.mirror.copier import Copier, CopierProgress
 from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.link import AT_ONCE, Link, contained
 from woodpecker.tools.mirror.plan import (
@@ -121,7 +121,7 @@ class MirrorRun:
                 self._print(now, (now.copied_bytes - before.copied_bytes) * 1000 // pause_ms)
             before, pause_ms = now, PROGRESS_MS
 
-    def _print(self, progress: Progress, bytes_per_s: int) -> None:
+    def _print(self, progress: CopierProgress, bytes_per_s: int) -> None:
         rate = f" ({bytes_text(bytes_per_s)}/s)" if bytes_per_s else ""
         text = (
             f"{counted(progress.topics, 'topic')}, {counted(progress.partitions, 'partition')}, "

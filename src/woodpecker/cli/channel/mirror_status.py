@@ -13,7 +13,7 @@ from woodpecker.cli.common.output import counted, print_json, print_table, time_
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from woodpecker.streaming.client.cluster.admin import AdminClient
-from woodpecker.tools.mirror.core.readiness import Verdict
+from woodpecker.tools.mirror.core.readiness import Readiness
 from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.status import (
     STOPPED,
@@ -31,7 +31,7 @@ from woodpecker.tools.mirror.survey import Scope
 class _Found:
     topics: list[TopicStatus] = field(default_factory=list)
     groups: list[GroupStatus] = field(default_factory=list)
-    verdicts: list[Verdict] = field(default_factory=list)
+    verdicts: list[Readiness] = field(default_factory=list)
     errors: list[Exception] = field(default_factory=list)
 
 
@@ -90,7 +90,7 @@ async def _ask(admin: AdminClient, options: CheckOptions, *, is_named: bool) -> 
     return found
 
 
-def _print(found: _Found, verdict: Verdict) -> None:
+def _print(found: _Found, verdict: Readiness) -> None:
     if not found.topics:
         print("no topic is being mirrored")
         return

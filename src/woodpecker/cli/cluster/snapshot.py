@@ -68,7 +68,7 @@ class Cluster:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
+class StatusSnapshot:
     """All that a report is made from.
 
     Attributes:
@@ -124,7 +124,7 @@ async def look(session: Session, client: Client) -> Cluster:
     return _cluster(client, service, await _reach_journals(client, Deadline(None)), pchannels)
 
 
-async def take(session: Session, client: Client, *, is_hurried: bool = False) -> Snapshot:
+async def take(session: Session, client: Client, *, is_hurried: bool = False) -> StatusSnapshot:
     """Gather all facts. ``is_hurried`` limits the optional checks if a bucket has the metadata.
 
     Raises: Unavailable.
@@ -154,7 +154,7 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
         survey = with_members(await surveying, service.records, own_prefixes(session))
     finally:
         await cancel_and_wait(surveying)
-    return Snapshot(
+    return StatusSnapshot(
         cluster=_cluster(client, service, journals, pchannels),
         manifests=manifests,
         state=service.state,

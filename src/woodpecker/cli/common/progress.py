@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Self, TextIO
 
 
-class Progress:
+class ProgressBar:
     """Shows how many of ``total_bytes`` are done, where None means that the total is unknown.
 
     It prints nothing unless ``stream`` is a terminal.
@@ -19,14 +19,12 @@ class Progress:
             from rich.progress import (
                 BarColumn,
                 DownloadColumn,
+                Progress,
                 TimeRemainingColumn,
                 TransferSpeedColumn,
             )
-            from rich.progress import (
-                Progress as Bar,
-            )
 
-            self._bar = Bar(
+            self._bar = Progress(
                 BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn(),
                 console=Console(file=stream), transient=True, redirect_stdout=False,
             )  # fmt: skip
@@ -38,7 +36,7 @@ class Progress:
         self.advance(0)
 
     def advance(self, count_bytes: int) -> None:
-        """So many bytes more."""
+        """Count ``count_bytes`` more as done."""
         self._done_bytes += count_bytes
         if self._bar is not None:
             total = None if self._total_bytes is None else max(self._total_bytes, self._done_bytes)

@@ -16,7 +16,7 @@ from woodpecker.cli.common.feed import Feed
 from woodpecker.cli.common.formats import Format
 from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import counted, warn
-from woodpecker.cli.common.progress import Progress
+from woodpecker.cli.common.progress import ProgressBar
 from woodpecker.cli.common.sources import Source
 from woodpecker.cli.log.timestamps import ChangedTimestamps
 from woodpecker.errors import Conflict, WoodpeckerError
@@ -172,7 +172,7 @@ async def append_input(client: Client, request: AppendOptions) -> Appended:
             await appender.put(typed)
             done = await appender.finish()
         else:
-            with Progress(feed.size_bytes, sys.stderr) as progress:
+            with ProgressBar(feed.size_bytes, sys.stderr) as progress:
                 done = await _pass_on(feed, request, appender, progress)
         if timestamps is not None and timestamps.count:
             warn(timestamps.explain())
@@ -181,7 +181,7 @@ async def append_input(client: Client, request: AppendOptions) -> Appended:
 
 
 async def _pass_on(
-    feed: Feed, request: AppendOptions, appender: InputAppender, progress: Progress
+    feed: Feed, request: AppendOptions, appender: InputAppender, progress: ProgressBar
 ) -> Appended:
     cutter = make_cutter(request.form, request.entry_bytes)
     try:

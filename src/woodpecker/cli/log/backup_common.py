@@ -11,7 +11,7 @@ import typer
 
 from woodpecker.base.host.local_paths import scheme_of
 from woodpecker.cli.common.output import bytes_text, counted
-from woodpecker.cli.common.progress import Progress
+from woodpecker.cli.common.progress import ProgressBar
 from woodpecker.cli.common.session import Session, run
 from woodpecker.errors import InvalidRequest
 from woodpecker.tools.backup.core.catalog import Finished, verdict_of
@@ -78,7 +78,7 @@ def facts(one: Finished, damaged: Container[str]) -> dict[str, Any]:
     }
 
 
-class Reports(Progress):
+class Reports(ProgressBar):
     """Shows the progress, and each log as it finishes. JSON output reports all logs at the end."""
 
     def __init__(self, session: Session) -> None:

@@ -18,7 +18,7 @@ from woodpecker.cli.common.output import (
     print_table,
     time_text,
 )
-from woodpecker.cli.common.progress import Progress
+from woodpecker.cli.common.progress import ProgressBar
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.backup_common import (
     Reports,
@@ -185,7 +185,7 @@ def verify(
     from woodpecker.tools.backup.upkeep import mark_damage
 
     session: Session = ctx.obj
-    with Progress(None, sys.stderr) as progress:
+    with ProgressBar(None, sys.stderr) as progress:
         found: Verified = with_place(url, lambda place: backups.verify(place, name, progress))
     lines = [
         f"{one.problem}; needed by {', '.join(one.backups) or 'no backup'}" for one in found.damage

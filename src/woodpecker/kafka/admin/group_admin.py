@@ -65,7 +65,7 @@ Leaders = dict[TopicPartition, Address | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class PartitionLag:
     """Describes a group's committed offset and lag in one partition.
 
     Attributes:
@@ -95,7 +95,7 @@ class GroupFacts:
     state: str
     type: str
     clients: Sequence[str]
-    partitions: Sequence[Progress]
+    partitions: Sequence[PartitionLag]
     assigned: Sequence[Sequence[TopicPartition]] = ()
 
     @property
@@ -377,7 +377,7 @@ class GroupAdmin(Admin):
 
     async def _progress(
         self, committed: dict[TopicPartition, int], leaders: Leaders
-    ) -> list[Progress]:
+    ) -> list[PartitionLag]:
         ends = await self._offsets(committed, LATEST, leaders)
         unread = [place for place, offset in committed.items() if offset < ends.get(place, 0)]
         begins = await self._offsets(unread, EARLIEST, leaders)
@@ -394,7 +394,7 @@ class GroupAdmin(Admin):
         for place, backlog in backlogs.items():
             topic, partition = place
             progress.append(
-                Progress(
+                PartitionLag(
                     topic=topic,
                     partition=partition,
                     offset=committed[place],

@@ -38,7 +38,7 @@ from woodpecker.log.write.checkpoints import register_before
 MOVED_TRIES = 8
 OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
-Progress = Callable[[int, int], None]
+ExportCallback = Callable[[int, int], None]
 """A callback that periodically receives the number of entries done and the total."""
 
 
@@ -76,7 +76,7 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot(Start):
+class ExportExtent(Start):
     """The same with a tail that was read afterwards, so that no cursor stands beyond it.
 
     ``is_certain`` is False if entries beyond the tail may have been acknowledged [C222].
@@ -100,20 +100,20 @@ async def read_start(env: Environment, name: str, log_id: str) -> Start:
     return Start(manifest=manifest, cursors=await ordinary_cursors(env, log_id))
 
 
-async def with_tail(env: Environment, start: Start) -> Snapshot:
+async def with_tail(env: Environment, start: Start) -> ExportExtent:
     """Add the present tail to what was read earlier. Raises: as ``read_start``."""
     manifest = start.manifest
     tail, is_certain = await find_acknowledged_tail(env, manifest.name, manifest.log_id)
-    return Snapshot(manifest=manifest, cursors=start.cursors, tail=tail, is_certain=is_certain)
+    return ExportExtent(manifest=manifest, cursors=start.cursors, tail=tail, is_certain=is_certain)
 
 
-async def take_snapshot(env: Environment, name: str, log_id: str) -> Snapshot:
+async def take_snapshot(env: Environment, name: str, log_id: str) -> ExportExtent:
     """Read what ``export_until`` needs of the log as it is now. Raises: as ``read_start``."""
     return await with_tail(env, await read_start(env, name, log_id))
 
 
 async def export_until(
-    env: Environment, snapshot: Snapshot, end: int | None, output: Output
+    env: Environment, snapshot: ExportExtent, end: int | None, output: Output
 ) -> ExportReport:
     """Export a log as it was earlier. The caller should have held it since before the snapshot.
 
@@ -142,7 +142,7 @@ async def export_log(
     log_id: str,
     path: str | os.PathLike[str],
     *,
-    progress: Progress | None = None,
+    progress: ExportCallback | None = None,
 ) -> ExportReport:
     """Write the readable part of a log, up to the tail as it is now, with cursors, into one file.
 
@@ -192,7 +192,7 @@ class _Export:
         env: Environment,
         name: str,
         log_id: str,
-        progress: Progress | None,
+        progress: ExportCallback | None,
         *,
         is_end_exact: bool = False,
     ) -> None:
@@ -208,7 +208,7 @@ class _Export:
         self._entries = self._blocks = self._segments = 0
         self._scan: ChainScan | None = None  # of the segment being written
 
-    async def write(self, output: Output, snapshot: Snapshot) -> ExportReport:
+    async def write(self, output: Output, snapshot: ExportExtent) -> ExportReport:
         self._until = snapshot.tail
         manifest, anchor = await self._write_head(output, snapshot.manifest)
         if output.earlier is not None:
@@ -248,7 +248,7 @@ class _Export:
         return manifest, Anchor(first_segment=number, seq=seq, digest=digest)
 
     async def _compare(
-        self, output: Output, manifest: Manifest, snapshot: Snapshot, earlier: Earlier
+        self, output: Output, manifest: Manifest, snapshot: ExportExtent, earlier: Earlier
     ) -> Segment | None:
         """Return the segment with the last block of an earlier export, if the log still has that.
 
@@ -490,7 +490,7 @@ class _Export:
             )
             output.damage.append(Corrupt(text, where=self._name))
 
-    async def _is_intact(self, output: Output, replica: str, one: snapshots.Snapshot) -> bool:
+    async def _is_intact(self, output: Output, replica: str, one: snapshots.StoredSnapshot) -> bool:
         """Check the copy of a snapshot. Its digest spans all parts, so they are read once more."""
         names, digest = snapshots.part_names(replica, one), Checksum()
         if all(output.checked.get(name) for name in names):

@@ -29,8 +29,8 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.export.export import (
     OBJECTS_AHEAD_BYTES,
     OBJECTS_AT_ONCE,
+    ExportCallback,
     ExportReport,
-    Progress,
 )
 from woodpecker.log.export.export_output import Advance
 from woodpecker.log.formats import export_file as form
@@ -67,7 +67,7 @@ async def import_log(
     name: str,
     path: str | os.PathLike[str],
     *,
-    progress: Progress | None = None,
+    progress: ExportCallback | None = None,
 ) -> ExportReport:
     """Make the log ``name`` from an export file: same seqs, payloads, headers, times and registers.
 
@@ -91,7 +91,7 @@ async def import_frames(
     name: str,
     frames: Frames,
     *,
-    progress: Progress | None = None,
+    progress: ExportCallback | None = None,
     adjust: Callable[[Options, Sequence[Segment]], Options] = lambda options, _: options,
 ) -> ExportReport:
     """Like ``import_log``, but from any source of frames. ``adjust`` may change the log's options."""
@@ -295,7 +295,7 @@ class _Planned:
 class _Plan:
     """The first pass, which checks everything and writes nothing."""
 
-    def __init__(self, frames: Frames, log_id: str, progress: Progress | None) -> None:
+    def __init__(self, frames: Frames, log_id: str, progress: ExportCallback | None) -> None:
         self._frames = frames
         self._log_id = log_id
         self._progress = progress

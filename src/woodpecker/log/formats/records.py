@@ -29,7 +29,7 @@ from woodpecker.log.rules.node_disk import DiskState
 from woodpecker.log.rules.pairing import Pairing
 from woodpecker.log.rules.proofs import Tokens
 from woodpecker.log.rules.register import ProducerState, Register
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.standby import Heartbeats
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
@@ -149,7 +149,7 @@ _HEARTBEATS = Decoder(Heartbeats)
 
 
 class _Snapshots(msgspec.Struct):
-    kept: tuple[Snapshot, ...]
+    kept: tuple[StoredSnapshot, ...]
 
 
 _SNAPSHOTS = Decoder(_Snapshots)

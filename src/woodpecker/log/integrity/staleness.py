@@ -27,7 +27,7 @@ from woodpecker.log.rules import commands, staleness
 from woodpecker.log.rules.costs import is_billed
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest
-from woodpecker.log.rules.staleness import Progress, Stage, StaleMetadata
+from woodpecker.log.rules.staleness import ManifestCounters, Stage, StaleMetadata
 from woodpecker.log.stores import Stores
 
 RECENT_MS = staleness.RESTORE_MS
@@ -39,7 +39,7 @@ REMEMBERED_LOGS = 32_768
 class _Known:
     """What this client remembers of one name. ``token`` is that of its last takeover."""
 
-    progress: Progress | None = None
+    progress: ManifestCounters | None = None
     checked_ms: float | None = None
     is_conclusive: bool = True
     is_suspect: bool = False
@@ -146,12 +146,12 @@ class StalenessGuard:
 
     # --- called by the catalog ---
 
-    def progress(self, name: str) -> Progress | None:
+    def progress(self, name: str) -> ManifestCounters | None:
         """Return what a read of the manifest that starts now must show at least."""
         return self._of(name).progress
 
     async def after_load(
-        self, name: str, before: Progress | None, manifest: Manifest | None
+        self, name: str, before: ManifestCounters | None, manifest: Manifest | None
     ) -> None:
         """Check a manifest that has gone back, and from then on every one until a check succeeds."""
         known = self._of(name)

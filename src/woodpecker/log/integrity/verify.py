@@ -38,7 +38,7 @@ from woodpecker.observability.names import Event, Span
 
 MOVED_TRIES = 8  # re-reads of the manifest without any progress
 
-Progress = Callable[[int, int], None]
+VerifyCallback = Callable[[int, int], None]
 """A callback that periodically receives the number of verified entries and the total."""
 
 
@@ -77,7 +77,7 @@ async def verify_log(
     start: int | None = None,
     end: int | None = None,
     repair: bool = False,
-    progress: Progress | None = None,
+    progress: VerifyCallback | None = None,
 ) -> VerifyReport:
     """Check the manifest, pages and whole segments: blocks, chain, index, footer, register,
     padding.
@@ -126,7 +126,7 @@ class _Walk:
         start: int,
         end: int | None,
         repair: bool,
-        progress: Progress | None,
+        progress: VerifyCallback | None,
     ) -> None:
         self._env = env
         self._name = name

@@ -54,7 +54,7 @@ from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.journal.upkeep import JournalUpkeep
 from woodpecker.log.journal.writing import Writing
 from woodpecker.log.rpc.base import Responder
-from woodpecker.log.rules.node_disk import Progress
+from woodpecker.log.rules.node_disk import SyncedRecord
 from woodpecker.log.rules.replica import Identity, new_floor
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Event
@@ -141,7 +141,7 @@ class Node:
         *,
         settings: NodeSettings,
         boot_seen: int | None = None,
-        progress: Progress = ("", 0),
+        progress: SyncedRecord = ("", 0),
         observer: Observer = SILENT,
     ) -> Node:
         """Replay a disk's journal and return a node that is ready to serve and now owns the disk.

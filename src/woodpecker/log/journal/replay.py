@@ -23,9 +23,9 @@ from woodpecker.log.rules.node_disk import (
     NO_JOURNAL,
     Closing,
     DiskState,
-    Progress,
     Scar,
     Start,
+    SyncedRecord,
     new_disk,
     started,
 )
@@ -53,7 +53,7 @@ async def disk_boot(disk: Disk) -> int:
 
 
 async def replay(
-    disk: Disk, runtime: Runtime, node: str, *, boot_seen: int, progress: Progress
+    disk: Disk, runtime: Runtime, node: str, *, boot_seen: int, progress: SyncedRecord
 ) -> Replayed:
     """Read and sync the journal, rebuild the copies, and durably store the node's new identity.
 
@@ -144,7 +144,7 @@ class _Reading:
             await self.files.pop(file.number).close()
             await self._disk.delete(file.number)
 
-    async def finish(self, node: str, boot_seen: int, progress: Progress) -> Replayed:
+    async def finish(self, node: str, boot_seen: int, progress: SyncedRecord) -> Replayed:
         """Decide the node's incarnation, and store it durably."""
         token = self._runtime.token()
         if self._state is None:

@@ -30,7 +30,7 @@ from woodpecker.log.metadata.base import MetadataStore
 from woodpecker.log.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.log.rules.commands import Command, Refusal, RefusalReason
 from woodpecker.log.rules.manifest import Manifest
-from woodpecker.log.rules.staleness import Progress
+from woodpecker.log.rules.staleness import ManifestCounters
 from woodpecker.log.rules.transitions import apply, took_effect
 
 MakeCommand = Callable[[Manifest | None], Command]
@@ -50,10 +50,10 @@ class Versioned:
 class Guard(Protocol):
     """Refuses manifests that are older than their data. ``log/integrity/staleness.py`` documents it."""
 
-    def progress(self, name: str) -> Progress | None: ...
+    def progress(self, name: str) -> ManifestCounters | None: ...
     def remember(self, manifest: Manifest) -> None: ...
     async def after_load(
-        self, name: str, before: Progress | None, manifest: Manifest | None
+        self, name: str, before: ManifestCounters | None, manifest: Manifest | None
     ) -> None: ...
     async def before_change(
         self, found: Manifest | None, command: Command, after: Manifest

@@ -36,7 +36,7 @@ from woodpecker.log.rules.membership import (
     is_news,
     is_outdated,
 )
-from woodpecker.log.rules.node_disk import Progress
+from woodpecker.log.rules.node_disk import SyncedRecord
 
 BEAT_MS = 1_500.0
 SLOW_BEAT_MS = 10_000.0
@@ -83,7 +83,7 @@ class NodeSession(Heartbeat[NodeRecord]):
         self._may_slow = may_slow
         self._ask_slow_ms = -math.inf
         self._token = runtime.token()
-        self.progress: Progress = ("", 0)  # of the node's journal, as ``look`` has found it
+        self.progress: SyncedRecord = ("", 0)  # of the node's journal, as ``look`` has found it
 
     async def look(self, boot: int) -> int:
         """The boot number in the node's record, 0 if it never registered.

@@ -19,7 +19,7 @@ from woodpecker.log.replicas.snapshots import SnapshotFile, upload
 from woodpecker.log.rules import channel_snapshots, snapshots
 from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, Place
 from woodpecker.log.rules.service_logs import check_free
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.upkeep import holds
 
@@ -34,7 +34,7 @@ class ChannelSnapshotId(SnapshotId):
         return f"snapshot {self.seq} of replica {self.replica!r} of channel {self.channel!r}"
 
 
-def _id_of(owner: Owner, snapshot: Snapshot) -> ChannelSnapshotId:
+def _id_of(owner: Owner, snapshot: StoredSnapshot) -> ChannelSnapshotId:
     return ChannelSnapshotId(replica=owner.replica, seq=snapshot.seq, channel=owner.channel)
 
 
@@ -68,7 +68,7 @@ class SnapshotLog:
         stored = await cursors_of(self.env).load(self._log_id, _cursor_of(owner))
         return self._kept_in(stored.cursor, owner)
 
-    async def head(self, owner: Owner, snapshot: Snapshot) -> Head:
+    async def head(self, owner: Owner, snapshot: StoredSnapshot) -> Head:
         """Read where a snapshot stands. Raises: Corrupt."""
         head = await self._read_head(channel_snapshots.head_name(owner.name, snapshot))
         if (head.owner, head.snapshot) != (owner, snapshot):
@@ -76,7 +76,7 @@ class SnapshotLog:
             raise Corrupt(f"{where} has the positions of another snapshot", where=where)
         return head
 
-    async def head_if_intact(self, owner: Owner, snapshot: Snapshot) -> Head | None:
+    async def head_if_intact(self, owner: Owner, snapshot: StoredSnapshot) -> Head | None:
         """Like ``head``, but return None for damage."""
         with _unless_damaged():
             return await self.head(owner, snapshot)

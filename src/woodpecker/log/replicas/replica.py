@@ -268,7 +268,7 @@ class Replica(BaseReplica):
             self._snapshot_error = None
             return self._saved_seq
 
-    async def _save(self, damaged: snapshots.Snapshot | None) -> None:
+    async def _save(self, damaged: snapshots.StoredSnapshot | None) -> None:
         assert self._functions.save is not None
         file = SnapshotFile()
         try:

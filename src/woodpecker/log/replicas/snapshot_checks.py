@@ -18,7 +18,7 @@ from woodpecker.log.formats.checksum import Checksum
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.rules import snapshots
 from woodpecker.log.rules.manifest import Manifest
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.storage.base import Buffer, ObjectInfo
 
@@ -70,7 +70,7 @@ async def read_parts(
     objects: LogObjects,
     log: str,
     replica: str,
-    snapshot: Snapshot,
+    snapshot: StoredSnapshot,
     take: Callable[[Buffer], object],
     *,
     named: SnapshotId | None = None,
@@ -96,7 +96,7 @@ async def describe_snapshots(
     listed = _listed(manifest, cursors)
     stored = await _stored_parts(env, manifest) if any(listed.values()) else None
 
-    def info(replica: str, one: Snapshot) -> SnapshotInfo:
+    def info(replica: str, one: StoredSnapshot) -> SnapshotInfo:
         parts = (
             [stored[name] for name in snapshots.part_names(replica, one) if name in stored]
             if stored
@@ -190,7 +190,7 @@ class TrimCheck:
             )
         return ()
 
-    async def _is_damaged(self, replica: str, one: Snapshot) -> bool:
+    async def _is_damaged(self, replica: str, one: StoredSnapshot) -> bool:
         if self.obstacle:
             return False
         try:
@@ -226,7 +226,7 @@ async def verify_snapshots(
 
     Raises: Corrupt: a replica cannot start. Unavailable, NotFound.
     """
-    checked: dict[Snapshot, bool] = {}
+    checked: dict[StoredSnapshot, bool] = {}
     for _ in range(REPLACED_TRIES):
         # In this order, no saver has trimmed further than the lists allow.
         manifest = await env.catalog.read(name, log_id=log_id)
@@ -248,7 +248,7 @@ async def verify_snapshots(
 
 
 def _verdict(
-    manifest: Manifest, listed: dict[str, Kept], is_intact: dict[Snapshot, bool]
+    manifest: Manifest, listed: dict[str, Kept], is_intact: dict[StoredSnapshot, bool]
 ) -> tuple[tuple[SnapshotId, ...], tuple[SnapshotId, ...]]:
     intact, damaged, stranded = list[SnapshotId](), list[SnapshotId](), list[str]()
     for replica, kept in listed.items():
@@ -276,7 +276,9 @@ def why_stranded(replica: str, trim_point: int) -> str:
     )
 
 
-async def _is_intact(env: Environment, manifest: Manifest, replica: str, one: Snapshot) -> bool:
+async def _is_intact(
+    env: Environment, manifest: Manifest, replica: str, one: StoredSnapshot
+) -> bool:
     objects = LogObjects(env, manifest.name, manifest.log_id)
     try:
         await read_parts(objects, manifest.name, replica, one, lambda _: None)

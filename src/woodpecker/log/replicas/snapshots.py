@@ -31,7 +31,7 @@ from woodpecker.log.rules.disk_space import Copy, may_copy
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.rules.service_logs import check_free
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.storage.base import Buffer
 from woodpecker.log.upkeep import holds, retention
@@ -64,7 +64,7 @@ class SnapshotFile(SpooledTemporaryFile[bytes]):
 
 async def upload(
     env: Environment, log: str, log_id: str, replica: str, seq: int, file: SnapshotFile
-) -> Snapshot:
+) -> StoredSnapshot:
     """Store a file as the parts of a snapshot, or else delete those that were stored [C1071].
 
     Raises:
@@ -108,7 +108,7 @@ async def upload(
                 "were deleted; try again"
             ) from error
         raise
-    return Snapshot(seq=seq, token=token, parts=parts, digest=digest.hex)
+    return StoredSnapshot(seq=seq, token=token, parts=parts, digest=digest.hex)
 
 
 async def _make_room(env: Environment, manifest: Manifest, replica: str, size_bytes: int) -> None:
@@ -170,7 +170,7 @@ class SnapshotStore:
             self._log_id, self._cursor, lambda found: empty if found is None else None
         )
 
-    async def is_damaged(self, snapshot: Snapshot) -> bool:
+    async def is_damaged(self, snapshot: StoredSnapshot) -> bool:
         """Read a snapshot, and return whether a part is missing or wrong."""
         try:
             await self._read_parts(snapshot, lambda _: None)
@@ -181,7 +181,7 @@ class SnapshotStore:
         return False
 
     async def store(
-        self, seq: int, file: SnapshotFile, keep: int, damaged: Snapshot | None
+        self, seq: int, file: SnapshotFile, keep: int, damaged: StoredSnapshot | None
     ) -> None:
         """Upload a snapshot, and list it unless somebody has listed one as new meanwhile [C252]."""
         new = await upload(self._env, self._log, self._log_id, self._name, seq, file)
@@ -260,13 +260,13 @@ class SnapshotStore:
         self._warn_of(damage)
         return None
 
-    async def _download(self, snapshot: Snapshot, file: SnapshotFile) -> None:
+    async def _download(self, snapshot: StoredSnapshot, file: SnapshotFile) -> None:
         file.seek(0)
         file.truncate()
         await self._read_parts(snapshot, file.write)
         file.seek(0)
 
-    async def _read_parts(self, snapshot: Snapshot, take: Callable[[Buffer], object]) -> None:
+    async def _read_parts(self, snapshot: StoredSnapshot, take: Callable[[Buffer], object]) -> None:
         await read_parts(self._objects, self._log, self._name, snapshot, take)
 
     def _warn_of(self, damage: Corrupt | None) -> None:

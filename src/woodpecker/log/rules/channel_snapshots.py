@@ -32,7 +32,7 @@ from itertools import zip_longest
 
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.rules import snapshots
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 
 HEAD = "-head"
 NAME_CHARS = 150  # leaves room for the prefixes of a cursor and of a subscription
@@ -96,7 +96,7 @@ class Head:
     """
 
     owner: Owner
-    snapshot: Snapshot
+    snapshot: StoredSnapshot
     places: tuple[Place, ...]
     messages: int = 0
 
@@ -128,7 +128,7 @@ def logs_in(subscription: str) -> list[str]:
     return [name for name in dict.fromkeys(names) if name[:1].isalnum()]
 
 
-def head_name(name: str, snapshot: Snapshot) -> str:
+def head_name(name: str, snapshot: StoredSnapshot) -> str:
     """Return the name of the object that holds a snapshot's head."""
     return snapshots.part_name(name, snapshot.seq, snapshot.token, 0).rpartition("-")[0] + HEAD
 
@@ -149,7 +149,7 @@ def lacks_tombstone(place: Place, removed_end: tuple[int, int]) -> bool:
 
 
 def listed(
-    kept: Kept, new: Head, keep: int, invalid: Collection[Snapshot], newest: Sequence[Place]
+    kept: Kept, new: Head, keep: int, invalid: Collection[StoredSnapshot], newest: Sequence[Place]
 ) -> Kept | None:
     """Return the list with a new snapshot and without the invalid ones, or None [C850].
 
@@ -161,7 +161,7 @@ def listed(
     return (new.snapshot, *(one for one in kept if one not in invalid))[:keep]
 
 
-def released_to(kept: Kept, keep: int) -> Snapshot | None:
+def released_to(kept: Kept, keep: int) -> StoredSnapshot | None:
     """Return the snapshot up to which the channel's messages are no longer needed [C851].
 
     Until there are ``keep`` snapshots, the earlier messages stand in for the missing ones.

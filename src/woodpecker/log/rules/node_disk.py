@@ -30,7 +30,7 @@ Closing = tuple[int, int, int]
 Joint = tuple[int, int]
 """The number of the journal file that was last at some startup, and of the first record after it."""
 
-Progress = tuple[str, int]
+SyncedRecord = tuple[str, int]
 """An incarnation and a record number from a heartbeat. All earlier records were synced."""
 
 NO_JOURNAL: Closing = (0, 0, 0)
@@ -84,7 +84,7 @@ def started(
     files: Collection[int],
     scars: Sequence[Scar],
     end: Closing,
-    progress: Progress = ("", 0),
+    progress: SyncedRecord = ("", 0),
 ) -> Start:
     """Return the starting state for a disk that was used before.
 
@@ -124,7 +124,7 @@ def _lost(state: DiskState, boot_seen: int, scars: Sequence[Scar], end: Closing)
     return ""
 
 
-def _behind(state: DiskState, end: Closing, progress: Progress) -> str:
+def _behind(state: DiskState, end: Closing, progress: SyncedRecord) -> str:
     """Return why the journal is an old copy, or "".
 
     Progress of the node's other disks is ignored.

@@ -31,10 +31,12 @@ class Rejected:
     reason: str
 
 
-Verdict = Fresh | Repeat | Rejected
+SequenceVerdict = Fresh | Repeat | Rejected
 
 
-def admit(known: ProducerState | None, *, producer: str, epoch: int, sequence: int) -> Verdict:
+def admit(
+    known: ProducerState | None, *, producer: str, epoch: int, sequence: int
+) -> SequenceVerdict:
     """Judge one batch against the session's state, batches in flight included."""
     if known is None:
         return Rejected(reason=f"producer {producer!r} is unknown or was forgotten: open it again")

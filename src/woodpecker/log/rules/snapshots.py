@@ -33,7 +33,7 @@ _PART = re.compile(r"([0-9]{20})-([0-9a-f]{32})-[0-9]{6,}\Z")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
+class StoredSnapshot:
     """The state after all entries below ``seq``. ``digest`` is the XXH3-128 of all its bytes.
 
     ``losses`` is the number of losses that the log had recorded when the state was built.
@@ -46,7 +46,7 @@ class Snapshot:
     losses: int = 0
 
 
-Kept = tuple[Snapshot, ...]
+Kept = tuple[StoredSnapshot, ...]
 """The listed snapshots, newest first."""
 
 
@@ -55,7 +55,7 @@ def prefix_of(replica: str) -> str:
     return f"{OBJECT_PREFIX}{replica}/"
 
 
-def part_names(replica: str, snapshot: Snapshot) -> list[str]:
+def part_names(replica: str, snapshot: StoredSnapshot) -> list[str]:
     """Return the names of a snapshot's objects, in order."""
     return [
         part_name(replica, snapshot.seq, snapshot.token, part) for part in range(snapshot.parts)
@@ -79,7 +79,9 @@ def is_outdated(kept: Kept, seq: int) -> bool:
     return bool(kept) and seq < kept[0].seq
 
 
-def listed(kept: Kept, new: Snapshot, keep: int, damaged: Snapshot | None = None) -> Kept | None:
+def listed(
+    kept: Kept, new: StoredSnapshot, keep: int, damaged: StoredSnapshot | None = None
+) -> Kept | None:
     """Return the list with a new snapshot and without a damaged one, or None if it is too late."""
     intact = tuple(one for one in kept if one != damaged)
     if is_outdated(kept, new.seq) or (intact and intact[0].seq == new.seq):
@@ -144,7 +146,7 @@ def can_start(intact: Kept, earliest: int) -> bool:
     return earliest == 0 or bool(usable(intact, earliest))
 
 
-def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, Snapshot]:
+def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, StoredSnapshot]:
     """Return each replica's newest snapshot that is certainly complete, without its digest.
 
     Only the last part of a snapshot can be shorter than ``part_bytes``.
@@ -154,7 +156,7 @@ def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, Snap
         replica, _, rest = name.removeprefix(OBJECT_PREFIX).partition("/")
         if (found := _PART.match(rest)) and sizes[name] < part_bytes:
             parts = int(rest.rpartition("-")[2]) + 1
-            snapshot = Snapshot(seq=int(found[1]), token=found[2], parts=parts, digest="")
+            snapshot = StoredSnapshot(seq=int(found[1]), token=found[2], parts=parts, digest="")
             # An empty part is a fence.
             if all(sizes.get(part) for part in part_names(replica, snapshot)):
                 newest[replica] = snapshot

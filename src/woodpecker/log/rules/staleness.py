@@ -135,20 +135,20 @@ def may_be_forgotten(unconfirmed_ms: float, *, has_evidence: bool) -> bool:
     return not has_evidence and unconfirmed_ms >= RESTORE_MS
 
 
-class Progress(NamedTuple):
+class ManifestCounters(NamedTuple):
     """A log's id, and the numbers of its manifest that only grow."""
 
     log_id: str
     numbers: tuple[int, ...]
 
 
-def progress_of(manifest: Manifest) -> Progress:
+def progress_of(manifest: Manifest) -> ManifestCounters:
     """Return what a process remembers of a manifest."""
     numbers = manifest.epoch, manifest.next_segment_id, manifest.next_seq
-    return Progress(manifest.log_id, numbers)
+    return ManifestCounters(manifest.log_id, numbers)
 
 
-def has_gone_back(before: Progress, manifest: Manifest | None) -> bool:
+def has_gone_back(before: ManifestCounters, manifest: Manifest | None) -> bool:
     """Whether a manifest shows less than one that was read earlier, which calls for a check."""
     if manifest is None or manifest.log_id != before.log_id:
         return before.log_id not in known_ids(manifest)

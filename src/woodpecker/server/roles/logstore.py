@@ -47,7 +47,7 @@ from woodpecker.log.rules.costs import is_billed
 from woodpecker.log.rules.disk_stalls import DiskProgress, sampled
 from woodpecker.log.rules.ids import check_name
 from woodpecker.log.rules.membership import Load, NodeState
-from woodpecker.log.rules.node_disk import Progress
+from woodpecker.log.rules.node_disk import SyncedRecord
 from woodpecker.server.page_names import WrongLogin, credential_in
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.server.roles.journal_guard import JournalGuard
@@ -287,7 +287,7 @@ class LogStoreRole:
         disk: DirectoryDisk,
         env: Environment,
         boot_seen: int,
-        progress: Progress,
+        progress: SyncedRecord,
         process: Process[Any],
     ) -> Node:
         store_id = await process.patiently(lambda: store_at(env.places.objects("")))

@@ -18,7 +18,7 @@ from woodpecker.base.host.buffer_pool import BUFFERS
 from woodpecker.base.runtime.scheduler import Scheduler
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
-from woodpecker.streaming.core.access.tokens import Verdict
+from woodpecker.streaming.core.access.tokens import TokenVerdict
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.member import Member
@@ -97,7 +97,7 @@ def _down_by_name(term: CoordinatorTerm) -> dict[str, bool]:
 def _token_metrics(verifier: TokenVerifier) -> list[Metric]:
     meaning = "OAuth tokens that were checked, at a Kafka login or a call, by result"
     checks = CounterMetricFamily(PREFIX + TOKEN_CHECKS, meaning, labels=("result",))
-    for verdict in Verdict:
+    for verdict in TokenVerdict:
         checks.add_metric([verdict], verifier.verdicts[verdict])
     meaning = "1 if the last request for the keys of every OAuth issuer succeeded"
     is_up = all(one.keys and not one.trouble for one in verifier.issuers.values())

@@ -55,7 +55,7 @@ from woodpecker.streaming.core.access.tokens import (
     TOKEN_MAX_CHARS,
     Roster,
     TokenRefused,
-    Verdict,
+    TokenVerdict,
     VerifiedToken,
 )
 from woodpecker.streaming.core.access.unmatched import unmatched
@@ -409,7 +409,7 @@ class Authorizer:
         except TokenRefused as error:
             self.verifier.verdicts[error.verdict] += 1
             raise
-        self.verifier.verdicts[Verdict.ACCEPTED] += 1
+        self.verifier.verdicts[TokenVerdict.ACCEPTED] += 1
         self._forget_absent(self.verifier)
         self._note_login(principal)
         return principal

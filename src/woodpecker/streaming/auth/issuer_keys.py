@@ -19,7 +19,7 @@ from woodpecker.streaming.core.access.tokens import (
     RETRY_MS,
     KeptKeys,
     TokenRefused,
-    Verdict,
+    TokenVerdict,
     are_keys_usable,
 )
 
@@ -99,7 +99,7 @@ class IssuerKeys:
     def unavailable(self, why: str) -> TokenRefused:
         """Return the refusal after which clients try again."""
         return TokenRefused(
-            Verdict.UNAVAILABLE,
+            TokenVerdict.UNAVAILABLE,
             f"the token cannot be verified now, because the keys of the issuer {self.issuer.name} "
             f"cannot be fetched ({why}): try again later",
         )

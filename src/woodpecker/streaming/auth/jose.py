@@ -18,7 +18,7 @@ from woodpecker.streaming.core.access.tokens import (
     CLOCK_SKEW_S,
     TOKEN_MAX_CHARS,
     TokenRefused,
-    Verdict,
+    TokenVerdict,
     VerifiedToken,
     invalid,
 )
@@ -173,7 +173,7 @@ def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -
     expires_s = claims.get("exp")
     # The library would add its leeway to the expiry too.
     if isinstance(expires_s, int | float) and expires_s * 1_000_000 <= now_us:
-        raise TokenRefused(Verdict.EXPIRED, "the token has expired: get a new one")
+        raise TokenRefused(TokenVerdict.EXPIRED, "the token has expired: get a new one")
     try:
         expected.validate(claims | {"aud": claim_at(claims, issuer.audience_claim)})
     except _MALFORMED as error:

@@ -14,7 +14,12 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.thread_starts import in_thread
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.auth.issuer import IssuerSettings, fetch_keys
-from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, invalid
+from woodpecker.streaming.core.access.tokens import (
+    TokenRefused,
+    TokenVerdict,
+    VerifiedToken,
+    invalid,
+)
 from woodpecker.streaming.core.access.unmatched import token_prefixes
 
 if TYPE_CHECKING:
@@ -59,7 +64,7 @@ class TokenVerifier:
             for one in issuers
         }
         self.prefixes = token_prefixes({one.label: one.groups_claim for one in issuers})
-        self.verdicts: Counter[Verdict] = Counter()
+        self.verdicts: Counter[TokenVerdict] = Counter()
         self.on_withdrawal: Callable[[], None] = lambda: None
         self._parse: Callable[[str], list[UnverifiedToken]] = lambda text: jose.readings(
             text, issuers, runtime.now_us()

@@ -19,7 +19,12 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
 from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
 from woodpecker.streaming.core.records import Life, VchannelRecord
-from woodpecker.streaming.metadata.catalog import RECORDS_AT_ONCE, Snapshot, fence, listed_channels
+from woodpecker.streaming.metadata.catalog import (
+    RECORDS_AT_ONCE,
+    CatalogSnapshot,
+    fence,
+    listed_channels,
+)
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, Stored
@@ -56,7 +61,7 @@ class ChannelCatalog:
         self._channels: dict[str, VchannelRecord] = {}
         self._sorted: list[str] = []
         self._changes = ChangeList(context.epoch)
-        self._snapshot = Snapshot(
+        self._snapshot = CatalogSnapshot(
             context.records, context.runtime, context.epoch, self._channels, self._replaced
         )
         self._loaded = asyncio.Event()

@@ -80,7 +80,7 @@ from woodpecker.streaming.core.tables.participants import (
     OpenTxnTable,
     PendingOffsetTable,
 )
-from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
+from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, TxnOutcome
 from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.streaming.core.tables.share_groups import ShareGroupTable
 from woodpecker.streaming.core.tables.sizes import SizeTable
@@ -94,7 +94,7 @@ from woodpecker.streaming.core.values import GrowthCut
 # Releases up to 0.2.0 exported it under this name.
 Place = RecordPosition
 
-__all__ = ["Fold", "Mismatch", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
+__all__ = ["Fold", "Mismatch", "Place", "Result", "Session", "Txn", "TxnOutcome", "Vchannel"]
 
 # A row of these tables can serve several channels, so both sides of a split may keep it.
 SHARED_TABLES = ("sessions", "archive_objects")

@@ -87,7 +87,7 @@ def existing(found: Iterable[VchannelRecord | None]) -> Records:
     return {one.name: one for one in found if one is not None and one.state is not Life.DELETED}
 
 
-class Snapshot:
+class CatalogSnapshot:
     """Keeps the snapshot valid while one coordinator changes records. Use it on one event loop.
 
     It writes nothing before ``claim``.

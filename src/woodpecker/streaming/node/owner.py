@@ -49,7 +49,7 @@ from woodpecker.streaming.node.read.lineage import open_lineage
 from woodpecker.streaming.node.splitting import Splitting, delete_cancelled_children, settled_layout
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
 from woodpecker.streaming.node.upkeep.checkpoints import (
-    Progress,
+    ReplayProgress,
     fold_rest,
     in_steps,
     load_checkpoint,
@@ -129,7 +129,7 @@ class PchannelOwner:
         self._cause = ""
         self._context = context
         self._on_change = on_change
-        self._progress = Progress()
+        self._progress = ReplayProgress()
         self._unsaved = 0  # entries after the checkpoint that the leader started from
         self._opening_ms = 0.0
         self._level = LEVEL  # the feature level in force
@@ -426,7 +426,7 @@ class PchannelOwner:
         assert self._writer is not None
         fold = self._checkpoint or Fold()
         self._checkpoint = None
-        self._progress = Progress()
+        self._progress = ReplayProgress()
         try:
             is_other_log = self._log.log_id != self._log_id
             await wait_for_old_lease(self._context, self._writer, is_other_log=is_other_log)
@@ -571,7 +571,7 @@ class PchannelOwner:
             GARBAGE.size_bytes += SESSION_BYTES * len(fold.kafka_sessions)
         self.leader = self._writer = self._upkeep = self._log = None
         self._splitting = self._cleanup = None
-        self._progress = Progress()
+        self._progress = ReplayProgress()
 
     async def _leave(self, leader: PchannelLeader, upkeep: Upkeep) -> None:
         """Write the close record, then save a checkpoint and close the writer concurrently."""

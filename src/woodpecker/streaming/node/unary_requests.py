@@ -28,7 +28,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.features import ARCHIVE, BARRIERS, GROWTH_CUTS, MIRRORS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.tables.producers import Verdict
+from woodpecker.streaming.core.tables.producers import TxnOutcome
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import Refuse
 from woodpecker.streaming.core.write.orders import (
@@ -109,7 +109,7 @@ async def describe_transaction(
     found = describe(leader.sequencer.fold, request.producer, request.epoch, request.txn_number)
     await leader.settled()
     await leader.prove()
-    if not isinstance(found, Verdict):
+    if not isinstance(found, TxnOutcome):
         return requests.TransactionState(state=found)
     if found.position is None:
         return requests.TransactionState(state="aborted", reason=found.reason)

@@ -27,9 +27,9 @@ from woodpecker.tables.iceberg.orphans import Step
 MOST_AT_ONCE = 10_000
 
 
-def _snapshots_of(metadata: TableMetadata) -> dict[int, upkeep.Snapshot]:
+def _snapshots_of(metadata: TableMetadata) -> dict[int, upkeep.IcebergSnapshot]:
     return {
-        one.snapshot_id: upkeep.Snapshot(
+        one.snapshot_id: upkeep.IcebergSnapshot(
             one.parent_snapshot_id,
             one.timestamp_ms,
             bool(one.summary and one.summary[PROPERTY]),

@@ -11,7 +11,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.tables.arrow.rows import Rows
 from woodpecker.tables.iceberg import Appended
 from woodpecker.tables.iceberg.core.gaps import Gap
-from woodpecker.tables.iceberg.core.progress import PartitionPosition, Progress
+from woodpecker.tables.iceberg.core.progress import PartitionPosition, SinkProgress
 from woodpecker.tables.iceberg.fields import Origin
 
 
@@ -122,10 +122,10 @@ class Table(Protocol):
     def lowest(self) -> Mapping[str, int]:
         """For some of those fields, the lowest value that has a partition."""
 
-    async def open(self, *, may_create: bool) -> Progress | None:
+    async def open(self, *, may_create: bool) -> SinkProgress | None:
         """Load the table or create it, and return the progress that it stores."""
 
-    async def refresh(self) -> Progress | None:
+    async def refresh(self) -> SinkProgress | None:
         """Load the table again, and return the progress that it stores."""
 
     async def may_be_rolled_back(self) -> bool:
@@ -143,7 +143,7 @@ class Table(Protocol):
     async def finish(self) -> Appended:
         """Complete the files of the next commit, and return their number and size."""
 
-    async def append(self, progress: Progress) -> None:
+    async def append(self, progress: SinkProgress) -> None:
         """Commit the files and ``progress``, unless there is a newer snapshot than was loaded.
 
         Raises: Conflict, StartOver. After any error, the commit may have succeeded.

@@ -13,7 +13,7 @@ from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.tables.iceberg.core.gaps import Gap, Kind
 from woodpecker.tables.iceberg.core.progress import (
     PartitionPosition,
-    Progress,
+    SinkProgress,
     is_same_channel,
     same_partitions,
 )
@@ -26,14 +26,14 @@ _log = logging.getLogger("woodpecker.iceberg")
 
 
 class Positions:
-    """Holds the fields of ``Progress`` that move with each read, and describes them there.
+    """Holds the fields of ``SinkProgress`` that move with each read, and describes them there.
 
     Attributes:
         has_jumped: they have passed a gap or a restore since the last commit. The next start must
             find that behind it, even if no message follows.
     """
 
-    def __init__(self, topic: Topic, options: Options, stored: Progress) -> None:
+    def __init__(self, topic: Topic, options: Options, stored: SinkProgress) -> None:
         self.places = list(stored.places)
         self.passed_tombstones = dict(stored.passed_tombstones)
         self.has_jumped = False
@@ -46,7 +46,7 @@ class Positions:
         ]
         self._rewound: set[int] = set()
 
-    def into(self, progress: Progress) -> Progress:
+    def into(self, progress: SinkProgress) -> SinkProgress:
         """Return ``progress`` with the present positions."""
         places = tuple(self.places)
         ahead = {

@@ -8,7 +8,7 @@ from contextlib import suppress
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
 from woodpecker.tables.iceberg.core import reports
-from woodpecker.tables.iceberg.core.progress import Progress
+from woodpecker.tables.iceberg.core.progress import SinkProgress
 from woodpecker.tables.iceberg.core.reports import Report, State, Tally
 from woodpecker.tables.iceberg.ports import Topic
 
@@ -26,7 +26,7 @@ class Reporter:
     """
 
     def __init__(self, runtime: Runtime, topic: Topic, commit_after_s: float) -> None:
-        self.progress: Progress | None = None
+        self.progress: SinkProgress | None = None
         self._runtime = runtime
         self._topic = topic
         self._every_s = min(max(int(commit_after_s), HEARTBEAT_S[0]), HEARTBEAT_S[-1])

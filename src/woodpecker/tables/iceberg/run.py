@@ -18,7 +18,7 @@ from woodpecker.tables.arrow.schemas import schema_of
 from woodpecker.tables.iceberg import Appended
 from woodpecker.tables.iceberg.catalogs import CatalogInput, find_catalog, translated
 from woodpecker.tables.iceberg.conversion import own_columns
-from woodpecker.tables.iceberg.core.progress import Progress
+from woodpecker.tables.iceberg.core.progress import SinkProgress
 from woodpecker.tables.iceberg.fields import check_given
 from woodpecker.tables.iceberg.options import Options, check_commit_after, check_table
 from woodpecker.tables.iceberg.partitioning import parse_terms
@@ -48,7 +48,7 @@ async def run_sink(
         own=own_columns(topic.fixed, form),
         given=pa.schema([]) if form.schema is None else schema_of(form.schema),
         terms=None if partition_by is None else parse_terms(partition_by),
-        source=Progress(channel=topic.name, subscription="", payloads=options.payloads),
+        source=SinkProgress(channel=topic.name, subscription="", payloads=options.payloads),
     )
     with shared_room() as room:
         new_table = partial(ThreadedTable, wanted, runtime, room.share_bytes)

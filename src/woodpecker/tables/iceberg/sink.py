@@ -22,10 +22,10 @@ from woodpecker.tables.iceberg.conversion import Conversion
 from woodpecker.tables.iceberg.core.gaps import Gap, Kind
 from woodpecker.tables.iceberg.core.names import subscription_name, table_of
 from woodpecker.tables.iceberg.core.progress import (
+    CommitVerdict,
     PartitionPosition,
-    Progress,
     RowId,
-    Verdict,
+    SinkProgress,
     verdict,
 )
 from woodpecker.tables.iceberg.fields import Origin
@@ -144,7 +144,7 @@ class Sink:
 class _Attempt:
     """Copies from the positions in the table on, until anything fails."""
 
-    _base: Progress
+    _base: SinkProgress
     _positions: Positions
 
     def __init__(self, sink: Sink, table: Table) -> None:
@@ -187,7 +187,7 @@ class _Attempt:
         name = subscription_name(options.table, self._runtime.token())
         await topic.subscriptions(name)
 
-        async def open_table() -> tuple[Progress | None, bool]:
+        async def open_table() -> tuple[SinkProgress | None, bool]:
             found = await self._table.open(may_create=not self._sink.has_started)
             return found, await self._may_be_rolled_back()
 
@@ -197,7 +197,7 @@ class _Attempt:
             self._runtime, open_table, *_PASSING, tries=OPEN_TRIES
         )
         if stored is None:
-            first = Progress(channel=topic.name, subscription=name, payloads=options.payloads)
+            first = SinkProgress(channel=topic.name, subscription=name, payloads=options.payloads)
             stored = await self._append(None, first)
         is_other_table = (reporter.progress or stored).subscription != stored.subscription
         if is_other_table:
@@ -310,7 +310,7 @@ class _Attempt:
         if not isinstance(error, OutOfRange):
             raise error
         # Retention may have removed only what another sink has committed meanwhile.
-        if verdict(self._base, "", await self._table.refresh()) is Verdict.START_OVER:
+        if verdict(self._base, "", await self._table.refresh()) is CommitVerdict.START_OVER:
             raise StartOver
         if not isinstance(error, Gap):
             raise OutOfRange(
@@ -398,7 +398,7 @@ class _Attempt:
                 self._sink.tidy_ms = self._runtime.monotonic_ms() + TIDY_PAUSE_MS
                 _log.warning("%s. Its old snapshots and files stay for now", error)
 
-    async def _append(self, base: Progress | None, progress: Progress) -> Progress:
+    async def _append(self, base: SinkProgress | None, progress: SinkProgress) -> SinkProgress:
         """Commit the files with ``progress``. Raises: StartOver: another sink was faster [C321]."""
         progress = msgspec.structs.replace(progress, commit=self._runtime.token())
         backoff = Backoff(self._runtime, timeout_ms=COMMIT_PATIENCE_MS)
@@ -414,11 +414,11 @@ class _Attempt:
         await self._table.forget_files()
         return progress
 
-    async def _try_append(self, base: Progress | None, progress: Progress) -> None:
+    async def _try_append(self, base: SinkProgress | None, progress: SinkProgress) -> None:
         match verdict(base, progress.commit, await self._table.refresh()):
-            case Verdict.START_OVER:
+            case CommitVerdict.START_OVER:
                 raise StartOver
-            case Verdict.TRY:
+            case CommitVerdict.TRY:
                 # The next start reports that as a gap [C326].
                 if base and base.first_row and await self._may_be_rolled_back():
                     raise StartOver

@@ -23,7 +23,7 @@ from woodpecker.tables.iceberg import Appended, expiry, orphans, partitioning
 from woodpecker.tables.iceberg.catalogs import CatalogInput, SinkCatalog, find_catalog, translated
 from woodpecker.tables.iceberg.commits import Append
 from woodpecker.tables.iceberg.core import progress as rules
-from woodpecker.tables.iceberg.core.progress import PROPERTY, Progress, RowId
+from woodpecker.tables.iceberg.core.progress import PROPERTY, RowId, SinkProgress
 from woodpecker.tables.iceberg.fields import Origin, check_given, extended
 from woodpecker.tables.iceberg.files import Files
 from woodpecker.tables.iceberg.partitioning import Partitioner, Term
@@ -78,7 +78,7 @@ class Wanted:
     own: pa.Schema
     given: pa.Schema
     terms: tuple[Term, ...] | None
-    source: Progress
+    source: SinkProgress
 
 
 class BlockingTable:
@@ -114,7 +114,7 @@ class BlockingTable:
         self._unfilled: tuple[str, ...] = ()
         self._row_to_find: RowId | None = None
 
-    def open(self, *, may_create: bool) -> Progress | None:
+    def open(self, *, may_create: bool) -> SinkProgress | None:
         wanted = self._wanted
         if isinstance(wanted.catalog, Catalog):
             self._catalog = SinkCatalog(wanted.catalog)
@@ -183,7 +183,7 @@ class BlockingTable:
         close_local(table.location())
         return table
 
-    def refresh(self) -> Progress | None:
+    def refresh(self) -> SinkProgress | None:
         return self._use(self._load())
 
     def _load(self) -> Table:
@@ -192,7 +192,7 @@ class BlockingTable:
         table.catalog = stand_in
         return table
 
-    def _use(self, table: Table) -> Progress | None:
+    def _use(self, table: Table) -> SinkProgress | None:
         if table.format_version != FORMAT_VERSION:
             raise InvalidRequest(
                 f"it has version {table.format_version} of Iceberg's format, and the sink writes "
@@ -338,7 +338,7 @@ class BlockingTable:
             self._done += self._files.finish()
             self._files = None
 
-    def append(self, progress: Progress) -> None:
+    def append(self, progress: SinkProgress) -> None:
         if self._notes and self._now_ms() - self._noted_ms > orphans.COMMIT_WITHIN_MS:
             raise StartOver("the files of its next commit are so old that they may be swept")
         if self._done and self._renamings():
@@ -351,7 +351,7 @@ class BlockingTable:
             self._was_refused = not isinstance(error, Conflict)
             raise
 
-    def _commit(self, progress: Progress) -> None:
+    def _commit(self, progress: SinkProgress) -> None:
         table, token = self._table, self._runtime.token()
         progress = msgspec.structs.replace(progress, sequence=table.metadata.next_sequence_number())
         append = Append(table, self._done, token)

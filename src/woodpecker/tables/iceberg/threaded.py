@@ -16,7 +16,7 @@ from woodpecker.base.runtime.threads import Lane, Threads
 from woodpecker.errors import Unavailable
 from woodpecker.tables.iceberg import Appended
 from woodpecker.tables.iceberg.catalogs import translated
-from woodpecker.tables.iceberg.core.progress import Progress
+from woodpecker.tables.iceberg.core.progress import SinkProgress
 from woodpecker.tables.iceberg.fields import Origin
 from woodpecker.tables.iceberg.files import BUFFER_BYTES
 from woodpecker.tables.iceberg.ports import Batch
@@ -50,10 +50,10 @@ class ThreadedTable:
     def lowest(self) -> Mapping[str, int]:
         return self._table.lowest
 
-    async def open(self, *, may_create: bool) -> Progress | None:
+    async def open(self, *, may_create: bool) -> SinkProgress | None:
         return await self._call(partial(self._table.open, may_create=may_create), CATALOG_TIMEOUT_S)
 
-    async def refresh(self) -> Progress | None:
+    async def refresh(self) -> SinkProgress | None:
         return await self._call(self._table.refresh, CATALOG_TIMEOUT_S)
 
     async def may_be_rolled_back(self) -> bool:
@@ -69,7 +69,7 @@ class ThreadedTable:
     async def finish(self) -> Appended:
         return await self._call(self._table.finish, FILES_TIMEOUT_S)
 
-    async def append(self, progress: Progress) -> None:
+    async def append(self, progress: SinkProgress) -> None:
         await self._call(partial(self._table.append, progress), FILES_TIMEOUT_S)
 
     async def forget_files(self) -> None:

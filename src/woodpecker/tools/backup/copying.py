@@ -33,8 +33,8 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.export.export import (
+    ExportExtent,
     ExportReport,
-    Snapshot,
     export_until,
     take_snapshot,
     with_tail,
@@ -393,7 +393,7 @@ def _earliest(manifest: Manifest) -> int:
     return max(manifest.trim_point, manifest.anchor.seq)
 
 
-def _problems_of(snapshot: Snapshot, output: Output) -> list[WoodpeckerError]:
+def _problems_of(snapshot: ExportExtent, output: Output) -> list[WoodpeckerError]:
     if snapshot.is_certain:
         return [*output.damage]
     return [snapshot.uncertain_end("back up"), *output.damage]

@@ -14,7 +14,7 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.log.environment import Environment
-from woodpecker.log.export.export import Snapshot, take_snapshot
+from woodpecker.log.export.export import ExportExtent, take_snapshot
 from woodpecker.log.handle import Log
 from woodpecker.log.read.reader_start import acknowledged_tail
 from woodpecker.streaming.codec.records import CHECKPOINTS
@@ -25,7 +25,7 @@ from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTa
 from woodpecker.streaming.core.txn.records import IdRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest, read_checkpoint
 
 TAILS_AT_ONCE, SCANS_AT_ONCE = 64, 4
 MOST_ROUNDS = 10
@@ -44,7 +44,7 @@ class CopyPlan:
     """
 
     checkpoints: tuple[CheckpointRef, ...]
-    snapshot: Snapshot
+    snapshot: ExportExtent
     end: int
 
 
@@ -136,7 +136,7 @@ async def fold_at(
     for ref in within or [None]:
         try:
             fold = Fold() if ref is None else await read_checkpoint(log, ref, runtime)
-            await fold_rest(log, fold, end, Progress())
+            await fold_rest(log, fold, end, ReplayProgress())
         except (Corrupt, NotFound) as error:
             # Without a hold, the log or the checkpoint may be gone by now.
             _log.warning("the copy of log %s cannot be checked: %s", log.name, error)

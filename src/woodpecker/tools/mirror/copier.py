@@ -51,7 +51,7 @@ REPEAT_WARNING_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class CopierProgress:
     """What a copier has done so far.
 
     Attributes:
@@ -123,10 +123,10 @@ class Copier:
         self._needs_retry = False
 
     @property
-    def progress(self) -> Progress:
+    def progress(self) -> CopierProgress:
         """The state of the copy, from what the copier knows without asking."""
         positions = self._positions
-        return Progress(
+        return CopierProgress(
             topics=len(self._topics),
             partitions=len(positions),
             groups=self._groups.count,

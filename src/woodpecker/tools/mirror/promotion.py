@@ -17,7 +17,7 @@ from woodpecker.streaming.requests.mirror import CopiedRange
 from woodpecker.tools.mirror.acls import AclCopier
 from woodpecker.tools.mirror.core import findings as kinds
 from woodpecker.tools.mirror.core.facts import Stage
-from woodpecker.tools.mirror.core.readiness import Verdict, check, late_commits, quiet_readers
+from woodpecker.tools.mirror.core.readiness import Readiness, check, late_commits, quiet_readers
 from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.groups import GroupCopier
 from woodpecker.tools.mirror.link import AT_ONCE, Link
@@ -41,7 +41,7 @@ async def promote(
     acls: AclCopier | None = None,
     allowed: Collection[str] = (),
     watch_ms: int = WATCH_MS,
-    on_verdict: Callable[[Verdict], None] = lambda _: None,
+    on_verdict: Callable[[Readiness], None] = lambda _: None,
 ) -> list[Promoted]:
     """Promote all of these topics, or none if the check finds anything that is not allowed.
 
@@ -145,7 +145,7 @@ async def promoted_earlier(mirrors: Mirrors, selection: Selection) -> list[Promo
     return [one for found in await in_pool(look_up, topics, AT_ONCE) for one in found]
 
 
-async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Verdict]:
+async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Readiness]:
     """Copy the latest settings, starts, group offsets and ACLs between two checks."""
     first = await survey(link, replace(scope, reads_messages=True), Stage.COPY)
     verdict = check(first.facts, scope.allowed)

@@ -13,7 +13,7 @@ from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import MirroredPartition
 from woodpecker.tools.mirror.core.facts import Facts, GroupFacts, Key, PartitionFacts, Stage
-from woodpecker.tools.mirror.core.readiness import Verdict, check, copy_lacks
+from woodpecker.tools.mirror.core.readiness import Readiness, check, copy_lacks
 from woodpecker.tools.mirror.core.rules import Selection
 from woodpecker.tools.mirror.link import AT_ONCE, Link
 from woodpecker.tools.mirror.survey import Located, Scope, watched
@@ -72,7 +72,7 @@ async def mirrored_topics(mirrors: Mirrors, selection: Selection) -> dict[str, l
 
 async def status_of(
     link: Link, scope: Scope
-) -> tuple[list[TopicStatus], list[GroupStatus], Verdict]:
+) -> tuple[list[TopicStatus], list[GroupStatus], Readiness]:
     """Return the state of the mirrored topics, that of their groups, and the check's findings."""
     found, servers = await watched(link, scope, Stage.COPY), link.source.servers
     facts, verdict = found.facts, check(found.facts, scope.allowed)

@@ -93,7 +93,7 @@ async def _relist_one(
 
 
 async def _relist(
-    env: Environment, manifest: Manifest, replica: str, found: snapshots.Snapshot
+    env: Environment, manifest: Manifest, replica: str, found: snapshots.StoredSnapshot
 ) -> None:
     objects, digest = LogObjects(env, manifest.name, manifest.log_id), Checksum()
     for part in snapshots.part_names(replica, found):

@@ -165,7 +165,7 @@ async def _holds_channels(env: Environment, log: Log) -> bool:
     # A young log has no checkpoint yet. The first entry of any other log cannot be folded.
     fold, tail = Fold(), await acknowledged_tail(env, log.name, log.log_id)
     with suppress(Corrupt, InvalidRequest):
-        await checkpoints.fold_rest(log, fold, tail, checkpoints.Progress())
+        await checkpoints.fold_rest(log, fold, tail, checkpoints.ReplayProgress())
     return bool(fold.vchannels)
 
 
@@ -189,7 +189,7 @@ async def _read_log(env: Environment, records: StreamRecords, survey: Survey, na
         usable = filter(is_usable, reversed(there))
         refs = [ref for one in usable if (ref := await checkpoints.examine(log, one, env.runtime))]
         fold = await checkpoints.read_checkpoint(log, refs[0], env.runtime) if refs else Fold()
-    await checkpoints.fold_rest(log, fold, max(tail, fold.next_seq), checkpoints.Progress())
+    await checkpoints.fold_rest(log, fold, max(tail, fold.next_seq), checkpoints.ReplayProgress())
     if not is_current:
         survey.checkpoints[name] = CheckpointsRecord(
             checkpoints=tuple(refs[: checkpoints.KEPT]),

@@ -23,7 +23,7 @@ from tests.kit.stream_model.replicas.saving import (
 
 from woodpecker.log.rules import channel_snapshots
 from woodpecker.log.rules.channel_snapshots import Head, Place
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Front
 
@@ -67,11 +67,11 @@ def _is_unlisted(kept: Kept, name: str, object_name: str) -> bool:
     return all(object_name != channel_snapshots.head_name(name, one) for one in kept)
 
 
-def _newest(kept: Kept, _: int) -> Snapshot | None:
+def _newest(kept: Kept, _: int) -> StoredSnapshot | None:
     return kept[0] if kept else None
 
 
-def _oldest(kept: Kept, _: int) -> Snapshot | None:
+def _oldest(kept: Kept, _: int) -> StoredSnapshot | None:
     return kept[-1] if kept else None
 
 

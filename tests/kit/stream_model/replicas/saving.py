@@ -13,14 +13,14 @@ from tests.kit.model.checker import Model
 
 from woodpecker.log.rules import channel_snapshots as rules
 from woodpecker.log.rules.channel_snapshots import Head, Owner, Place
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 
 OWNER = Owner(replica="state", channel="rows", created_tick=1)
 BEGIN, UPLOAD, LIST, READ = "saves", "uploads", "lists", "reads the list"
 CHECK, RELEASE = "looks for a backup", "trims and deletes garbage"
 HOLD, COPY, CUT = "holds the log", "copies the list", "makes its cut"
 # It is listed from the start, and a restore has cut off what it contains.
-CUT_OFF = Snapshot(seq=1, token="f" * 32, parts=1, digest="")
+CUT_OFF = StoredSnapshot(seq=1, token="f" * 32, parts=1, digest="")
 
 Seqs = tuple[int, ...]
 
@@ -68,7 +68,7 @@ class SavingModel(Model[State]):
     steps: tuple[str, ...] = (BEGIN, UPLOAD, LIST, READ, CHECK, RELEASE)
     backup_steps: tuple[str, ...] = ()
     listed: Callable[..., Kept | None] = rules.listed
-    released_to: Callable[..., Snapshot | None] = rules.released_to
+    released_to: Callable[..., StoredSnapshot | None] = rules.released_to
     is_garbage: Callable[..., bool] = rules.is_garbage
 
     def starts(self) -> list[State]:
@@ -118,7 +118,7 @@ class SavingModel(Model[State]):
     def _after(self, step: str, state: State, number: int) -> tuple[State, Saver]:
         saver, seqs = state.savers[number], self.seqs[number]
         saver = saver._replace(done=saver.done + 1)
-        own = Snapshot(seq=saver.number, token=f"{number:032x}", parts=1, digest="")
+        own = StoredSnapshot(seq=saver.number, token=f"{number:032x}", parts=1, digest="")
         if step == BEGIN:
             saver = saver._replace(number=rules.next_number(state.kept))
             state = state._replace(ends=tuple(map(max, state.ends, seqs)))
@@ -140,14 +140,14 @@ class SavingModel(Model[State]):
             state = state._replace(objects=frozenset(left))
         return state, saver
 
-    def _list(self, state: State, own: Snapshot) -> Kept | None:
+    def _list(self, state: State, own: StoredSnapshot) -> Kept | None:
         newest = self._newest(state)
         invalid = state.kept if newest is None else state.kept[: state.kept.index(newest)]
         head = Head(owner=OWNER, snapshot=own, places=_places(self._seqs_of(own)))
         places = () if newest is None else _places(self._seqs_of(newest))
         return self.listed(state.kept, head, self.keep, invalid, places)
 
-    def _newest(self, state: State) -> Snapshot | None:
+    def _newest(self, state: State) -> StoredSnapshot | None:
         starts = tuple(map(max, state.starts, state.expired))
         for one in state.kept:
             if _covers(self._seqs_of(one), starts) and not (
@@ -156,7 +156,7 @@ class SavingModel(Model[State]):
                 return one
         return None
 
-    def _seqs_of(self, snapshot: Snapshot) -> Seqs:
+    def _seqs_of(self, snapshot: StoredSnapshot) -> Seqs:
         return (2, 1) if snapshot == CUT_OFF else self.seqs[int(snapshot.token, 16)]
 
     def _can_start(self, kept: Kept, starts: Seqs) -> bool:
@@ -173,7 +173,7 @@ def _backup_after(step: str, state: State) -> Backup:
     return backup._replace(starts=state.starts, ends=state.ends)
 
 
-def _name(snapshot: Snapshot) -> str:
+def _name(snapshot: StoredSnapshot) -> str:
     return rules.head_name(OWNER.name, snapshot)
 
 

@@ -27,7 +27,7 @@ from woodpecker.log.formats.messages import (
 from woodpecker.log.journal.node import Node
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.node_disk import Progress
+from woodpecker.log.rules.node_disk import SyncedRecord
 from woodpecker.log.rules.replica import ReplicaVerdict, Target
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime
@@ -63,7 +63,7 @@ async def open_node(
     disk: SimDisk,
     runtime: Runtime,
     boot_seen: int | None = None,
-    progress: Progress = ("", 0),
+    progress: SyncedRecord = ("", 0),
     **changes: Any,
 ) -> Node:
     return await Node.open(

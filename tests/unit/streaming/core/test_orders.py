@@ -16,7 +16,7 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.tables.producers import KEPT_VERDICTS, Verdict
+from woodpecker.streaming.core.tables.producers import KEPT_VERDICTS, TxnOutcome
 from woodpecker.streaming.core.write import orders
 from woodpecker.streaming.core.write.admission import Refuse
 from woodpecker.streaming.core.write.orders import AttachedAs, Write, Written
@@ -125,15 +125,15 @@ def test_what_became_of_transactions() -> None:
     assert orders.describe(channel.fold, "n", old, 0) == orders.OPEN
     done = begin(channel, 1, commit=True, count=2)
     verdict = orders.describe(channel.fold, "n", old, 1)
-    assert isinstance(verdict, Verdict)
+    assert isinstance(verdict, TxnOutcome)
     assert verdict.position is not None
     assert (verdict.position.seq, verdict.count) == (done.end - 1, 2)
     assert orders.describe(channel.fold, "n", old, 2) == orders.FORGOTTEN  # it may still begin
     channel.control(Grant(producer="n"))
     replaced, never = (orders.describe(channel.fold, "n", old, number) for number in (0, 2))
-    assert isinstance(replaced, Verdict)
+    assert isinstance(replaced, TxnOutcome)
     assert replaced.position is None
-    assert isinstance(never, Verdict)
+    assert isinstance(never, TxnOutcome)
     assert never.reason == orders.NEVER_BEGUN
     assert orders.judge_abort(channel.fold, done.seq, "late") is None
 
@@ -146,7 +146,7 @@ def test_the_oldest_verdicts_are_forgotten_not_guessed() -> None:
         begin(channel, number, commit=True)
     channel.control(Grant(producer="n"))
     assert orders.describe(channel.fold, "n", epoch, 0) == orders.FORGOTTEN
-    assert isinstance(orders.describe(channel.fold, "n", epoch, 1), Verdict)
+    assert isinstance(orders.describe(channel.fold, "n", epoch, 1), TxnOutcome)
 
 
 def test_a_session_that_was_forgotten_knows_nothing_of_older_epochs() -> None:

@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from woodpecker.streaming.core.archive import slowing
-from woodpecker.streaming.core.archive.slowing import Progress, Slowing, topic_limit
+from woodpecker.streaming.core.archive.slowing import ArchiveProgress, Slowing, topic_limit
 from woodpecker.streaming.settings import DEFAULTS
 
 MB = 1_000_000
@@ -27,7 +27,7 @@ class Log:
             copied = min(copies * MB, self.debt_bytes + written)
             self.debt_bytes += written - copied
             self.stuck_ms = 0 if copies else self.stuck_ms + 1000
-            seen = Progress(
+            seen = ArchiveProgress(
                 passed_ms=1000, written_bytes=written, copied_bytes=copied,
                 debt_bytes=self.debt_bytes, stuck_ms=self.stuck_ms,
                 has_delayed=written < offered * MB, merged_bytes=merges and merges * MB,
@@ -112,5 +112,5 @@ def test_a_large_debt_is_repaid_at_the_speed_of_copying_even_if_merging_is_behin
 
 
 def test_a_limit_does_not_fall_while_little_is_due():
-    quiet = Progress(passed_ms=1000, written_bytes=MB, copied_bytes=MB, debt_bytes=0)
+    quiet = ArchiveProgress(passed_ms=1000, written_bytes=MB, copied_bytes=MB, debt_bytes=0)
     assert slowing.step(Slowing(limit_bytes_s=100 * MB), quiet, DEFAULTS).limit_bytes_s == 100 * MB

@@ -33,7 +33,7 @@ from woodpecker.streaming.core.values import Position, Start, StartForm, Where
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.upkeep import scheduler
 from woodpecker.streaming.node.upkeep.checkpoints import (
-    Progress,
+    ReplayProgress,
     fold_rest,
     in_steps,
     load_checkpoint,
@@ -73,11 +73,11 @@ async def test_a_checkpoint_and_the_rest_are_as_good_as_everything() -> None:
         assert sorted(o.name for o in objects) == sorted(r.object for r in record.checkpoints)
         log, end = await cluster.reader(), member.leader.sequencer.acked
         whole = Fold()
-        await fold_rest(log, whole, end, Progress())
+        await fold_rest(log, whole, end, ReplayProgress())
         assert whole == member.leader.sequencer.fold
         rest = await load_checkpoint(cluster.admin, log, cluster.runtime)
         assert rest.next_seq == record.checkpoints[0].seq
-        await fold_rest(log, rest, end, Progress())
+        await fold_rest(log, rest, end, ReplayProgress())
         assert rest == whole
         await asyncio.sleep(100)
         requests_before = len(member.site.on_objects.requests)

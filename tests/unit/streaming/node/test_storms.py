@@ -23,7 +23,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.node.upkeep import retention
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest, load_checkpoint
 from woodpecker.testing.virtual import on_virtual_time, run
 
 
@@ -67,9 +67,9 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
     """Checkpoint and rest, all from the start, and what the owner holds are the same."""
     log, end = await cluster.reader(), member.leader.sequencer.acked
     whole = Fold()
-    await fold_rest(log, whole, end, Progress())
+    await fold_rest(log, whole, end, ReplayProgress())
     rest = await load_checkpoint(cluster.admin, log, cluster.runtime)
-    await fold_rest(log, rest, end, Progress())
+    await fold_rest(log, rest, end, ReplayProgress())
     assert rest == whole
     assert whole.open.ignored == 0
     if member.leader.sequencer.fold.next_seq == end:

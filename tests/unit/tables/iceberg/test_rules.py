@@ -122,7 +122,8 @@ def test_a_stored_report_and_its_heartbeat():
 
 def chain(count, step_ms):
     return {
-        at: upkeep.Snapshot(at - 1, at * step_ms, is_of_sink=True) for at in range(1, count + 1)
+        at: upkeep.IcebergSnapshot(at - 1, at * step_ms, is_of_sink=True)
+        for at in range(1, count + 1)
     }
 
 
@@ -146,7 +147,7 @@ def test_how_many_snapshots_stay(step_ms, properties, left):
 
 def test_an_expiry_spares_tags_staged_snapshots_and_the_newest_of_a_sink():
     snapshots = chain(4, 1) | {
-        5: upkeep.Snapshot(4, 5), 6: upkeep.Snapshot(2, 6), 7: upkeep.Snapshot(2, 99),
+        5: upkeep.IcebergSnapshot(4, 5), 6: upkeep.IcebergSnapshot(2, 6), 7: upkeep.IcebergSnapshot(2, 99),
     }  # fmt: skip
     refs = {"main": upkeep.Ref(5), "audit": upkeep.Ref(2, is_branch=False)}
     assert upkeep.expired(snapshots, refs, {upkeep.MAX_AGE: "10"}, 100) == [1, 3, 6]

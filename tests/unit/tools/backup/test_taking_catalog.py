@@ -139,6 +139,6 @@ def test_another_store_is_represented_by_its_last_complete_backup(verdicts, last
 
 def test_an_older_backup_that_is_not_one_moment_replaces_no_good_one():
     good, torn = finished(1), finished(2, caveat="it is not one moment")
-    assert rules.verdict_of(torn, ()) is rules.Verdict.INCOMPLETE
+    assert rules.verdict_of(torn, ()) is rules.BackupVerdict.INCOMPLETE
     assert rules.newest_usable([good, torn], ()) == good
     assert rules.beyond(Catalog(finished=(good, torn)), 1, ()) == {}

@@ -242,7 +242,7 @@ async def test_the_newest_intact_checkpoints_within_the_log_replace_those_that_a
         await log.objects.delete(*[one.name for one in await log.objects.list(checkpoints.PREFIX)])
         fold, refs = Fold(), []
         for seq in (*range(tail - 3, tail + 1), tail + 1):
-            await checkpoints.fold_rest(log, fold, min(seq, tail), checkpoints.Progress())
+            await checkpoints.fold_rest(log, fold, min(seq, tail), checkpoints.ReplayProgress())
             name = checkpoints.name_of(seq, runtime.token())
             written = replace(fold, next_seq=seq)
             refs.append(await checkpoints.put_checkpoint(log, runtime, written, name))

@@ -17,7 +17,7 @@ from woodpecker.log.replicas.snapshot_checks import ADVICE
 from woodpecker.log.replicas.snapshots import SnapshotFile
 from woodpecker.log.rules import channel_snapshots
 from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, Place
-from woodpecker.log.rules.snapshots import Kept, Snapshot
+from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -56,7 +56,7 @@ class Survey(NamedTuple):
 
     kept: Kept
     newest: Head | None
-    faults: dict[Snapshot, Corrupt | OutOfRange]
+    faults: dict[StoredSnapshot, Corrupt | OutOfRange]
 
 
 async def run_here(work: Coroutine[Any, Any, T]) -> T:
@@ -210,7 +210,7 @@ class Snapshots:
                 return found
 
     async def _examine(self, owner: Owner, kept: Kept, file: SnapshotFile | None) -> Survey:
-        faults: dict[Snapshot, Corrupt | OutOfRange] = {}
+        faults: dict[StoredSnapshot, Corrupt | OutOfRange] = {}
         for snapshot in kept:
             try:
                 head = await self._call(self._log.head(owner, snapshot))

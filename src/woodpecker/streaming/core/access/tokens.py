@@ -30,7 +30,7 @@ FETCH_GAP_MS = 2_000
 KEYS_MAX_AGE_MS = 3_600_000
 
 
-class Verdict(StrEnum):
+class TokenVerdict(StrEnum):
     """The result of checking a token, as the metrics name it."""
 
     ACCEPTED = "accepted"
@@ -43,15 +43,15 @@ class Verdict(StrEnum):
 class TokenRefused(Refused):
     """Refuses a token. The message never quotes the token, or a claim that is not verified."""
 
-    def __init__(self, verdict: Verdict, message: str) -> None:
-        kind = ErrorCode.UNAVAILABLE if verdict is Verdict.UNAVAILABLE else ErrorCode.DENIED
+    def __init__(self, verdict: TokenVerdict, message: str) -> None:
+        kind = ErrorCode.UNAVAILABLE if verdict is TokenVerdict.UNAVAILABLE else ErrorCode.DENIED
         super().__init__(Refusal(kind=kind, message=message))
         self.verdict = verdict
 
 
 def invalid(why: str) -> TokenRefused:
     """Return the refusal of a token that will never be accepted."""
-    return TokenRefused(Verdict.INVALID, f"the token is refused: {why}")
+    return TokenRefused(TokenVerdict.INVALID, f"the token is refused: {why}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +101,7 @@ class Roster:
         if problem := self.problem(who):
             if token.missing_groups:
                 problem = f"the token {token.missing_groups}; otherwise {problem}"
-            raise TokenRefused(Verdict.UNKNOWN_USER, problem)
+            raise TokenRefused(TokenVerdict.UNKNOWN_USER, problem)
         return who
 
     def problem(self, who: Who) -> str:

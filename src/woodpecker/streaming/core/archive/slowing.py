@@ -44,7 +44,7 @@ QUIET_BYTES_S = 32 << 10  # a topic that gets less is never slowed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class ArchiveProgress:
     """What happened in a log during the last ``passed_ms``, about a second.
 
     Attributes:
@@ -86,7 +86,7 @@ def is_merging_behind(before: int, overdue: int) -> bool:
     return MOST_OVERDUE_SLICES < before < overdue
 
 
-def step(state: Slowing, seen: Progress, settings: StreamSettings) -> Slowing:
+def step(state: Slowing, seen: ArchiveProgress, settings: StreamSettings) -> Slowing:
     """Return the next state."""
     if seen.stuck_ms >= STUCK_MS or not settings.slow_producers:
         return Slowing()

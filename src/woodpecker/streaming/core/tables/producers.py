@@ -36,7 +36,7 @@ class Result(Struct, frozen=True, kw_only=True):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class TxnOutcome:
     """The outcome of a transaction. If ``position`` is None, it was aborted for ``reason``."""
 
     epoch: int
@@ -64,11 +64,11 @@ class Session(Struct, frozen=True, kw_only=True):
     results: tuple[Result, ...] = ()
     last_number: int = -1
     open: tuple[int, ...] = ()
-    verdicts: tuple[Verdict, ...] = ()
+    verdicts: tuple[TxnOutcome, ...] = ()
     dropped: tuple[int, int] = (-1, -1)
 
 
-def order_of(verdict: Verdict) -> tuple[int, int]:
+def order_of(verdict: TxnOutcome) -> tuple[int, int]:
     """Return a key that sorts a producer's transactions in the order in which they began."""
     return verdict.epoch, verdict.number
 
@@ -131,7 +131,7 @@ class ProducerTable(AgingTable[str, Session]):
             session, last_number=data.number, open=(*session.open, data.txn)
         )
 
-    def add_verdict(self, producer: str, txn_id: int, verdict: Verdict) -> None:
+    def add_verdict(self, producer: str, txn_id: int, verdict: TxnOutcome) -> None:
         """Record the outcome of one of the producer's open transactions."""
         session = self[producer]
         verdicts = sorted((*session.verdicts, verdict), key=order_of)

@@ -8,7 +8,7 @@ from dataclasses import replace
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.tables.base import Table
-from woodpecker.streaming.core.tables.producers import ProducerTable, Verdict
+from woodpecker.streaming.core.tables.producers import ProducerTable, TxnOutcome
 from woodpecker.streaming.core.values import Position
 
 # These reasons for an abort reach the user in ``errors.Aborted``.
@@ -84,7 +84,7 @@ class TransactionTable(Table[int, Txn]):
             self.ignored += 1
             return
         count = 0 if position is None else txn.entries
-        verdict = Verdict(
+        verdict = TxnOutcome(
             epoch=txn.epoch, number=txn.number, position=position, count=count, reason=reason
         )
         sessions.add_verdict(txn.producer, txn_id, verdict)

@@ -27,7 +27,7 @@ from woodpecker.streaming.core.channels.growth import last_count
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables.broadcasts import RecordPosition
-from woodpecker.streaming.core.tables.producers import Verdict, order_of
+from woodpecker.streaming.core.tables.producers import TxnOutcome, order_of
 from woodpecker.streaming.core.tables.transactions import REPLACED
 from woodpecker.streaming.core.write.admission import (
     Refuse,
@@ -248,7 +248,7 @@ def judge_abort(fold: Fold, txn: int, reason: str) -> AbortTxn | None:
     return AbortTxn(txn=txn, reason=reason) if txn in fold.open else None
 
 
-def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | Verdict:
+def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | TxnOutcome:
     """What became of a producer's transaction: its verdict, or OPEN, or FORGOTTEN; never a guess.
 
     Of everything sequenced so far: answer when that is acknowledged, after a check of ownership. A number
@@ -268,5 +268,5 @@ def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | Verdic
     if may_be_evicted or not later:
         return FORGOTTEN
     if all(epoch < one.epoch and (epoch, number) > one.dropped for one in later):
-        return Verdict(epoch=epoch, number=number, reason=NEVER_BEGUN)
+        return TxnOutcome(epoch=epoch, number=number, reason=NEVER_BEGUN)
     return FORGOTTEN

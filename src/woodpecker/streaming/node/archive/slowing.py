@@ -14,7 +14,7 @@ from collections import Counter
 
 from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.archive import slowing
-from woodpecker.streaming.core.archive.slowing import Progress, Slowing
+from woodpecker.streaming.core.archive.slowing import ArchiveProgress, Slowing
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Account, slowed_as
 
@@ -44,7 +44,7 @@ class SlowedTopics:
         if not (leader.counts.received_bytes or figures.copying.size_bytes or self._is_active):
             self._looked_ms, self._copied_bytes = now_ms, figures.copied_bytes
             return
-        seen = Progress(
+        seen = ArchiveProgress(
             passed_ms=max(now_ms - self._looked_ms, 1.0),
             written_bytes=sum(leader.counts.received_bytes.values()),
             copied_bytes=figures.copied_bytes - self._copied_bytes,

@@ -20,7 +20,7 @@ from woodpecker.streaming.node.archive.checked_blocks import (
     read_blocks,
 )
 from woodpecker.streaming.node.read.lineage import Lineage
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest, load_checkpoint
 
 FOLD_TRIES = 3
 
@@ -89,7 +89,7 @@ class ArchiveVerifier:
             fold = await load_checkpoint(self._records, self._log, self._runtime)
             try:
                 await fold_rest(
-                    self._log, fold, max(await self._log.tail(), fold.next_seq), Progress()
+                    self._log, fold, max(await self._log.tail(), fold.next_seq), ReplayProgress()
                 )
             except Corrupt:
                 # A leader may have trimmed the log past the checkpoint that was loaded.

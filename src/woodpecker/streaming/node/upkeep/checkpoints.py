@@ -57,7 +57,7 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(slots=True, kw_only=True)
-class Progress:
+class ReplayProgress:
     """How many log entries the opening of a pchannel has replayed, and how many it must replay."""
 
     done: int = 0
@@ -170,7 +170,7 @@ async def fold_rest(
     log: Log,
     fold: Fold,
     end: int,
-    progress: Progress,
+    progress: ReplayProgress,
     index: OffsetIndex | None = None,
     *,
     patience: Patience = OF_A_COMMAND,

@@ -268,7 +268,9 @@ class Restoring:
     async def _fold(self, log: Log) -> tuple[Fold, OffsetIndex]:
         fold = await checkpoints.load_checkpoint(self._records, log, self._runtime)
         index = OffsetIndex(log, fold)
-        await checkpoints.fold_rest(log, fold, await log.tail(), checkpoints.Progress(), index)
+        await checkpoints.fold_rest(
+            log, fold, await log.tail(), checkpoints.ReplayProgress(), index
+        )
         return fold, index
 
     async def _save_as_only_checkpoint(self, log: Log, fold: Fold, index: OffsetIndex) -> None:

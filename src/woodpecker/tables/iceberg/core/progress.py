@@ -59,7 +59,7 @@ class RowId(Struct, frozen=True, array_like=True):
     time_us: int
 
 
-class Progress(Struct, frozen=True, kw_only=True):
+class SinkProgress(Struct, frozen=True, kw_only=True):
     """What a sink stores with each commit. This is a stored format.
 
     Attributes:
@@ -93,22 +93,22 @@ class _Versioned(Struct):
     format: int
 
 
-def encode(progress: Progress) -> str:
+def encode(progress: SinkProgress) -> str:
     """Return the value of the property."""
     return msgspec.json.encode(progress).decode()
 
 
-def for_summary(progress: Progress) -> Progress:
+def for_summary(progress: SinkProgress) -> SinkProgress:
     """Leave out what only a restore needs, because every commit rewrites all summaries."""
     return msgspec.structs.replace(progress, copied=())
 
 
-def decode(text: str) -> Progress:
+def decode(text: str) -> SinkProgress:
     """Parse the value of the property. Raises: InvalidRequest."""
     try:
         if msgspec.json.decode(text, type=_Versioned).format != FORMAT:
             raise InvalidRequest("a newer version of Woodpecker has written it: upgrade this one")
-        return msgspec.json.decode(text, type=Progress)
+        return msgspec.json.decode(text, type=SinkProgress)
     except msgspec.DecodeError as error:
         raise InvalidRequest(
             f"its property {PROPERTY} is damaged ({error}): restore that, or use a new table"
@@ -117,7 +117,7 @@ def decode(text: str) -> Progress:
 
 def stored_progress(
     history: Iterable[tuple[int, str | None]], in_property: str | None
-) -> Progress | None:
+) -> SinkProgress | None:
     """Return the positions that match the table's rows, or None if no sink has committed [C322].
 
     Args:
@@ -145,14 +145,16 @@ def stored_progress(
     return progress
 
 
-def row_to_find(history: Iterable[tuple[int, str | None]], stored: Progress | None) -> RowId | None:
+def row_to_find(
+    history: Iterable[tuple[int, str | None]], stored: SinkProgress | None
+) -> RowId | None:
     """Return a row if ``stored`` counts only with it, or with a later one of its partition [C326]."""
     if stored is None or any(in_summary is not None for _, in_summary in history):
         return None
     return stored.first_row
 
 
-def check_source(stored: Progress, wanted: Progress) -> None:
+def check_source(stored: SinkProgress, wanted: SinkProgress) -> None:
     """Raise InvalidRequest unless a sink writes the same kind of rows as those before it."""
     if stored.channel != wanted.channel:
         raise InvalidRequest(
@@ -167,7 +169,7 @@ def check_source(stored: Progress, wanted: Progress) -> None:
         )
 
 
-class Verdict(Enum):
+class CommitVerdict(Enum):
     """What a sink does with the files that it wants to commit."""
 
     TRY = auto()
@@ -176,14 +178,14 @@ class Verdict(Enum):
     START_OVER = auto()
 
 
-def verdict(base: Progress | None, commit: str, stored: Progress | None) -> Verdict:
+def verdict(base: SinkProgress | None, commit: str, stored: SinkProgress | None) -> CommitVerdict:
     """Judge a commit whose rows were read from the positions of ``base`` on [C321]."""
     if stored is not None and stored.commit == commit:
-        return Verdict.DONE
-    return Verdict.TRY if _commit_of(stored) == _commit_of(base) else Verdict.START_OVER
+        return CommitVerdict.DONE
+    return CommitVerdict.TRY if _commit_of(stored) == _commit_of(base) else CommitVerdict.START_OVER
 
 
-def _commit_of(progress: Progress | None) -> str | None:
+def _commit_of(progress: SinkProgress | None) -> str | None:
     return None if progress is None else progress.commit
 
 
@@ -194,7 +196,7 @@ def same_partitions(places: Sequence[PartitionPosition], ends: Sequence[Partitio
 
 
 def is_same_channel(
-    stored: Progress, created_tick: int, vcid: int, *, has_subscription: bool
+    stored: SinkProgress, created_tick: int, vcid: int, *, has_subscription: bool
 ) -> bool | None:
     """Return whether positions were read in this channel, or None if nothing tells [C328].
 

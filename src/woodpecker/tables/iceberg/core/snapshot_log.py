@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from woodpecker.tables.iceberg.core.upkeep import LogEntry, Snapshot, ancestors
+from woodpecker.tables.iceberg.core.upkeep import IcebergSnapshot, LogEntry, ancestors
 
 
 def first_to_keep(
     log: Sequence[LogEntry],
-    snapshots: Mapping[int, Snapshot],
+    snapshots: Mapping[int, IcebergSnapshot],
     last_sequence: int,
     expiring: Collection[int] = (),
 ) -> int:
@@ -28,7 +28,7 @@ def first_to_keep(
 
 
 def _may_have_gap(
-    before: LogEntry, after: LogEntry, snapshots: Mapping[int, Snapshot], last_sequence: int
+    before: LogEntry, after: LogEntry, snapshots: Mapping[int, IcebergSnapshot], last_sequence: int
 ) -> bool:
     """Find what pyiceberg's own expiry leaves behind, which release e1953cc0 relied on."""
     # Each snapshot takes one sequence number, so those that are missing have expired.

@@ -22,7 +22,7 @@ DUE_ONE_IN = 20
 FULL_MANIFEST_FILES = 2_000
 
 
-class Snapshot(NamedTuple):
+class IcebergSnapshot(NamedTuple):
     """What an expiry needs to know of a snapshot."""
 
     parent: int | None
@@ -62,7 +62,7 @@ def may_delete(properties: Mapping[str, str]) -> bool:
 
 
 def expired(
-    snapshots: Mapping[int, Snapshot],
+    snapshots: Mapping[int, IcebergSnapshot],
     refs: Mapping[str, Ref],
     properties: Mapping[str, str],
     now_ms: int,
@@ -99,7 +99,7 @@ def expired(
     return sorted(snapshots.keys() - kept, key=lambda one: (snapshots[one].time_ms, one))
 
 
-def _last_used(snapshots: Mapping[int, Snapshot], log: Sequence[LogEntry]) -> dict[int, int]:
+def _last_used(snapshots: Mapping[int, IcebergSnapshot], log: Sequence[LogEntry]) -> dict[int, int]:
     """Return when each snapshot was last replaced by a commit or a rollback, or else was made."""
     used_ms = {number: one.time_ms for number, one in snapshots.items()}
     replaced = [(one.parent, one.time_ms) for one in snapshots.values()]
@@ -110,7 +110,7 @@ def _last_used(snapshots: Mapping[int, Snapshot], log: Sequence[LogEntry]) -> di
     return used_ms
 
 
-def ancestors(snapshots: Mapping[int, Snapshot], newest: int | None) -> Iterator[int]:
+def ancestors(snapshots: Mapping[int, IcebergSnapshot], newest: int | None) -> Iterator[int]:
     """Yield a snapshot and its ancestors, up to the first that has expired."""
     one = newest
     # The count ends a history that damage has made a circle.

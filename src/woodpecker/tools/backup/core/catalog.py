@@ -39,7 +39,7 @@ class Chunk(NamedTuple):
     digest: str
 
 
-class Verdict(StrEnum):
+class BackupVerdict(StrEnum):
     """Whether a backup can stand in for its store."""
 
     GOOD = "good"
@@ -51,7 +51,7 @@ class Verdict(StrEnum):
     @property
     def rank(self) -> int:
         """Higher for a better verdict, and 0 if the backup is known to lack something."""
-        return {Verdict.GOOD: 2, Verdict.UNCHECKED: 1}.get(self, 0)
+        return {BackupVerdict.GOOD: 2, BackupVerdict.UNCHECKED: 1}.get(self, 0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,13 +117,13 @@ def number_of(name: str) -> int:
     return int(name.rpartition("-")[2])
 
 
-def verdict_of(backup: Finished, damaged: Container[str]) -> Verdict:
+def verdict_of(backup: Finished, damaged: Container[str]) -> BackupVerdict:
     """Judge a backup, given the names of those that need an object that is known to be damaged."""
     if backup.name in damaged:
-        return Verdict.DAMAGED
+        return BackupVerdict.DAMAGED
     if backup.is_incomplete:
-        return Verdict.INCOMPLETE
-    return Verdict.GOOD if backup.is_checked else Verdict.UNCHECKED
+        return BackupVerdict.INCOMPLETE
+    return BackupVerdict.GOOD if backup.is_checked else BackupVerdict.UNCHECKED
 
 
 def newest_usable(backups: Iterable[Finished], damaged: Container[str]) -> Finished | None:

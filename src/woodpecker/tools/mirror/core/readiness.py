@@ -50,7 +50,7 @@ class Judged(Finding):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Readiness:
     """The result of the check. Notes hold nothing up."""
 
     findings: Sequence[Judged] = ()
@@ -62,13 +62,13 @@ class Verdict:
         return [one for one in self.findings if not one.is_allowed]
 
 
-def check(facts: Facts, allowed: Collection[str] = ()) -> Verdict:
+def check(facts: Facts, allowed: Collection[str] = ()) -> Readiness:
     """Find all that would break the rule of this module. ``allowed`` has the keys of overrides."""
     left = {name: _left_to_read(facts, group) for name, group in facts.groups.items()}
     found = [one for topic in facts.topics.values() for one in _of_topic(facts, topic, left)]
     found += [one for group in facts.groups.values() for one in _of_group(facts, group)]
     found += [Judged(**asdict(one), topics=_topics_of(facts, one)) for one in facts.of_acls]
-    return Verdict(
+    return Readiness(
         [
             replace(one, is_allowed=one.key in allowed and one.kind not in kinds.FINAL)
             for one in found

@@ -14,7 +14,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.text import counted, first_few
 from woodpecker.tools.mirror.core.facts import Key
 from woodpecker.tools.mirror.core.findings import FINAL
-from woodpecker.tools.mirror.core.readiness import Judged, Verdict
+from woodpecker.tools.mirror.core.readiness import Judged, Readiness
 from woodpecker.tools.mirror.core.rules import START_AGAIN, Comparison, copy_problem
 
 # What is done to a topic or a group. One that stays is left as it is.
@@ -115,7 +115,7 @@ class Plan:
 
     topics: Sequence[TopicStep]
     groups: Sequence[GroupStep]
-    verdict: Verdict
+    verdict: Readiness
 
 
 def offset_to_return(offset: int, *, source_start: int, copied: int) -> int:
@@ -165,7 +165,7 @@ def plan_revert(
             for one in topics
         ],
         groups=group_steps,
-        verdict=Verdict(found, notes),
+        verdict=Readiness(found, notes),
     )
 
 
