@@ -67,7 +67,7 @@ def parse():
     add("--no-check", action="store_true", help="do not read and compare the messages afterwards")
     add("--up-flag", action="append", default=[], metavar="=--FLAG=VALUE", help="for the server")
     add("--cores", type=float, help="limit the servers, so that costly clients can overload them")
-    add("--json", type=Path, metavar="FILE", help="save the run, which `bench plot` can draw")
+    add("--json", type=Path, metavar="FILE", help="save the run")
     half_mb = available_bytes() // 2 >> 20
     add("--memory-mb", type=int, default=half_mb, help="of the bucket; the rest goes to a file")
     for name, attribute in SETTINGS.items():

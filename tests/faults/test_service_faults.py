@@ -9,9 +9,8 @@ from tests.faults.kit import play
 from tests.kit.faults.service_runs import STRIKES
 from tests.tiers import first_in_ci, size
 
-from woodpecker.bench.peers.base import NotHere
+from woodpecker.bench.peers.base import NotHere, cache_directory
 from woodpecker.bench.peers.kafka_server import kafka_jars
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.streaming.settings import DEFAULTS
 
 pytestmark = pytest.mark.timeout(1500)

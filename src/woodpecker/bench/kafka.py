@@ -21,10 +21,9 @@ from woodpecker.bench.append import Say, size_text
 from woodpecker.bench.figures import Slice, pair_ratio, rate_figures
 from woodpecker.bench.pairs import Measure, Plan, in_turn
 from woodpecker.bench.payloads import Payloads
-from woodpecker.bench.peers.base import PeerLog, client_library
+from woodpecker.bench.peers.base import PeerLog, cache_directory, client_library
 from woodpecker.bench.peers.kafka import SYNCED, make_topic, producing
 from woodpecker.bench.peers.kafka_server import VERSION, kafka_server
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target

@@ -24,8 +24,8 @@ from woodpecker.bench.free_space import within_free_space
 from woodpecker.bench.pairs import Measure, Plan
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers import kafka, pulsar
-from woodpecker.bench.peers.base import NotHere, PeerLog, PeerPlace, Starter
-from woodpecker.bench.peers.run import BATCH_ENTRIES, BATCHES_AT_ONCE, cache_directory
+from woodpecker.bench.peers.base import NotHere, PeerLog, PeerPlace, Starter, cache_directory
+from woodpecker.bench.peers.run import BATCH_ENTRIES, BATCHES_AT_ONCE
 from woodpecker.bench.raw_object import PUT_BYTES
 from woodpecker.bench.report import FAILED, Report, Row, heading
 from woodpecker.bench.servers import started

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -17,14 +16,13 @@ from woodpecker.base.host.ports import HOST, free_port
 from woodpecker.errors import Unavailable
 from woodpecker.log.storage.url import without_secrets
 
-__all__ = ["HOST", "child", "child_environment", "end", "free_port", "kill", "running", "serving"]
+__all__ = ["HOST", "child_environment", "end", "free_port", "kill", "running", "serving"]
 
 _SOURCE = str(Path(__file__).resolve().parents[2])
 LINE_LIMIT_BYTES = 64 << 20
 START_TIMEOUT_S, TRY_S = 60.0, 0.05
 STOP_TIMEOUT_S = 10.0
 TAIL_BYTES = 1500
-STORE, METADATA = "BENCH_STORE", "BENCH_METADATA"  # variables, because URLs may contain keys
 _URL_VARIABLES = {
     f"--{name}": f"WOODPECKER_{name.upper()}" for name in ("store", "metadata", "buffer")
 }
@@ -84,17 +82,6 @@ async def killed_at_the_end(process: Process) -> AsyncIterator[None]:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
-
-
-@asynccontextmanager
-async def child(*args: str, store: str = "", metadata: str | None = None) -> AsyncIterator[Process]:
-    """Run ``bench.child`` with ``args``, and yield it once it is ready."""
-    argv = [sys.executable, "-m", "woodpecker.bench.child", *args]
-    async with running(argv, env={STORE: store, METADATA: metadata or ""}) as process:
-        assert process.stdout is not None
-        if await process.stdout.readline() != b"ready\n":
-            raise Unavailable(f"the second process of the bench ended early: {args}")
-        yield process
 
 
 @asynccontextmanager

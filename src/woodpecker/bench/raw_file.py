@@ -1,4 +1,4 @@
-"""The limit of a disk: synced writes without any log around them, and plain reads.
+"""The limit of a disk: synced writes without any log around them.
 
 Writes go into blocks that were written before, which is the quickest state a file can be in; the best
 of block size and method counts. O_DSYNC writes go through the page cache, the others around it. What
@@ -10,15 +10,13 @@ from __future__ import annotations
 import mmap
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
 from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.base.host.syncs import sync_file
 from woodpecker.bench.figures import Slice
-from woodpecker.log.disk.direct_file import DataFile, drop_cache
+from woodpecker.log.disk.direct_file import DataFile
 
 BLOCK_SIZES = (1 << 20, 4 << 20, 8 << 20)
 SMALL_BYTES = 4096
@@ -161,34 +159,3 @@ def _open(path: Path, *, direct: bool) -> int:
     if file.is_direct != direct:
         file.close()
     return file.fd
-
-
-def read_files(paths: list[Path], *, direct: bool, size: int = 4 << 20) -> Slice:
-    """Read whole files once, one read after the other, into one buffer."""
-    buffer = mmap.mmap(-1, size)
-    done, cpu, begin = Slice(), cpu_seconds(), now()
-    for path in paths:
-        done.bytes += sum(_reads(path, buffer, direct=direct))
-    done.seconds, done.cpu_seconds = now() - begin, cpu_seconds() - cpu
-    buffer.close()
-    return done
-
-
-def _reads(path: Path, buffer: mmap.mmap, *, direct: bool) -> Iterator[int]:
-    fd = DataFile.open(path, os.O_RDONLY, direct=direct).fd
-    try:
-        at = 0
-        while (count := os.preadv(fd, [buffer], at)) > 0:
-            yield count
-            at += count
-    finally:
-        os.close(fd)
-
-
-def forget_cache(paths: list[Path]) -> None:
-    """Have the next buffered reads of these files come from the disk."""
-    for path in paths:
-        with suppress(OSError):
-            fd = os.open(path, os.O_RDONLY)
-            drop_cache(fd)
-            os.close(fd)

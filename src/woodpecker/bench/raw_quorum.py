@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import select
 import socket
+import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -17,8 +18,9 @@ from pathlib import Path
 
 from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
-from woodpecker.bench.processes import child
+from woodpecker.bench.processes import running
 from woodpecker.bench.sink import SETUP, SOCKET_BYTES
+from woodpecker.errors import Unavailable
 
 BLOCK_SIZES = (256 << 10, 1 << 20, 4 << 20)
 WINDOW_BYTES = 16 << 20
@@ -168,9 +170,16 @@ async def raw_quorum(directory: Path, count: int = 3) -> AsyncIterator[RawQuorum
     methods: list[str] = []
     async with AsyncExitStack() as stack:
         for number in range(count):
-            arguments = ("sink", str(directory / f"sink-{number}"))
-            process = await stack.enter_async_context(child(*arguments))
+            argv = [
+                sys.executable,
+                "-m",
+                "woodpecker.bench.sink",
+                str(directory / f"sink-{number}"),
+            ]
+            process = await stack.enter_async_context(running(argv))
             assert process.stdout is not None
-            port, *methods = (await process.stdout.readline()).decode().split()
+            if not (line := await process.stdout.readline()):
+                raise Unavailable("a sink has ended early, for the reason above")
+            port, *methods = line.decode().split()
             ports.append(int(port))
         yield RawQuorum(ports, methods)

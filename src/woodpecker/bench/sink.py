@@ -10,6 +10,7 @@ from __future__ import annotations
 import mmap
 import socket
 import struct
+import sys
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
@@ -91,3 +92,7 @@ def _receive(connection: socket.socket, place: memoryview) -> bool:
             return False
         place = place[count:]
     return True
+
+
+if __name__ == "__main__":
+    serve(Path(sys.argv[1]))

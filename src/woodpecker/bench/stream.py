@@ -94,30 +94,6 @@ async def run(target: Target, wanted: StreamPlan, say: Say) -> list[Row]:
         return rows
 
 
-async def at_half_capacity(
-    target: Target, wanted: StreamPlan, say: Say
-) -> tuple[list[Row], list[Row]]:
-    """Return the rows of a channel and of its log: in batches, and at half the channel's capacity.
-
-    Latency at a fixed rate would only measure overload on a slow machine.
-    """
-    assert target.directory is not None
-    async with (
-        open_target(str(target.directory)) as place,
-        service(place.url, target.directory) as running,
-        open_channel(running, "bench") as channel,
-        _log(place) as log,
-    ):
-        say("batches")
-        batches = await _batches((channel, log), wanted)
-        say("capacity")
-        # Single messages cannot be faster than batches, so this rate overloads the channel.
-        (flooded,) = await _at_rate((channel,), wanted, batches[0].figures["entries_s"])
-        rate = flooded.figures["entries_s"] / 2
-        say(f"at {rate:,.0f}/s")
-        return batches, await _at_rate((channel, log), wanted, rate)
-
-
 @asynccontextmanager
 async def open_channel(running: Service, name: str) -> AsyncIterator[ChannelCarrier]:
     """A new channel with a producer."""

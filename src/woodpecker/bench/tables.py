@@ -1,4 +1,4 @@
-"""The rows of ``bench read`` for ``to_arrow``: its speed beside a loop, and its peak memory.
+"""Measures ``to_arrow``: its speed beside a loop, and its peak memory.
 
 Both sides use the asyncio API and end with the same Arrow table in memory. The loop uses the
 batched calls and msgspec, so it is as fast as a careful user would make it.

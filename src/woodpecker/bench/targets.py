@@ -27,52 +27,24 @@ from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 
 # The modules of ``bench.goals``, in the order of the table.
 PARTS = (
-    "lone",
-    "bulk",
-    "channel",
-    "keyed",
     "small_requests",
-    "request_rate",
-    "neighbour",
-    "neighbour_quorum",
-    "read_quota",
-    "distant",
-    "full_link",
-    "distant_kafka",
-    "modes",
-    "restart",
     "merging",
     "database",
     "replicas",
-    "rebalance",
     "backup_pause",
     "transactions",
-    "archiving",
     "compaction",
     "catch_up",
     "tables",
-    "iceberg",
-    "freeing",
     "bill",
-    "subscribers",
-    "workers",
     "queues",
     "jobs",
-    "start",
-    "fixture",
-    "topics",
     "many_topics",
-    "partitions",
     "company",
     "groups",
     "large_groups",
     "mirror",
 )
-# Names for ``--only`` that stand for several parts.
-GROUPS = {
-    "scale": ("topics", "many_topics", "partitions", "full_link", "neighbour", "queues"),
-    "steady": ("neighbour", "neighbour_quorum", "jobs", "channel", "many_topics"),
-}
 RESULT = "result.json"
 PART_END_S = 45.0
 
@@ -89,11 +61,10 @@ async def run(target: Target, plan: Plan, say: Say, *, only: Sequence[str] = ())
             "bench targets works in a directory: give --store DIR, without --nodes"
         )
     for name in only:
-        if name not in PARTS and name not in GROUPS:
-            raise InvalidRequest(f"--only {name!r}: choose from {', '.join((*PARTS, *GROUPS))}")
-    chosen = dict.fromkeys(part for name in only for part in GROUPS.get(name, (name,)))
+        if name not in PARTS:
+            raise InvalidRequest(f"--only {name!r}: choose from {', '.join(PARTS)}")
     found, omitted = list[Found](), list[str]()
-    for name in chosen or PARTS:
+    for name in dict.fromkeys(only or PARTS):
         say(name)
         result = await _measure_in_child(name, target.directory, plan)
         if isinstance(result, str):

@@ -27,10 +27,9 @@ from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.figures import Slice, latency_figures, pair_ratio, total
 from woodpecker.bench.kafka import FORCED, OURS, scratch_directory, woodpecker_server
 from woodpecker.bench.pairs import Measure, Plan, in_turn
-from woodpecker.bench.peers.base import client_library
+from woodpecker.bench.peers.base import cache_directory, client_library
 from woodpecker.bench.peers.kafka import TIMEOUT_S, make_topic
 from woodpecker.bench.peers.kafka_server import kafka_server
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.report import Row
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, open_target

@@ -13,8 +13,8 @@ from tests.faults.kubernetes.release import Release
 from tests.kit.rig.command import flag
 from tests.kit.rig.run import TIED
 
+from woodpecker.bench.peers.base import cache_directory
 from woodpecker.bench.peers.kafka_server import VERSION, maven_jars
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.testing.servers.process import ServerProcess
 
 LONGEST_PAUSE_S = 5

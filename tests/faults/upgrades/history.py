@@ -14,8 +14,8 @@ from tests.kit.rig.command import scenario
 from tests.kit.rig.plan import PATIENCE_S
 
 from woodpecker.bench.distant.catch_up import until_quiet
+from woodpecker.bench.distant.distance import NO_DISTANCE
 from woodpecker.bench.distant.proxy import delayed
-from woodpecker.bench.goals.distant import NO_DISTANCE
 from woodpecker.bench.servers import started
 from woodpecker.streaming.core.features import LEVEL
 

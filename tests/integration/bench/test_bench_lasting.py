@@ -7,9 +7,6 @@ import sys
 import pytest
 from benchmarks.lasting.bucket import GO, NEEDS_GO
 from tests.processes import SRC, clean_env
-from typer.testing import CliRunner
-
-from woodpecker.cli.main import app
 
 
 @pytest.mark.slow
@@ -39,7 +36,7 @@ def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
 @pytest.mark.skipif(GO is None, reason=NEEDS_GO)
 @pytest.mark.parametrize("load", ["commits", "transactions"])
 def test_commits_and_transactions_are_counted_and_drawn(load, tmp_path):
-    results, image, again = (tmp_path / name for name in ("run.json", "run.svg", "again.svg"))
+    results, image = tmp_path / "run.json", tmp_path / "run.svg"
     flags = ["--connections", "4", "--seconds", "3", "--memory-mb", "1", "--json", results]
     argv = [sys.executable, "-m", "benchmarks.lasting", load, *flags, "--plot", image]
     # So short a run may or may not settle.
@@ -50,5 +47,4 @@ def test_commits_and_transactions_are_counted_and_drawn(load, tmp_path):
     *_, whole, last_third = json.loads(results.read_text())["rows"]
     assert whole["figures"]["errors"] == 0
     assert {f"{load}_s", "cores", "writes_and_lists_s", "reads_s"} <= last_third["figures"].keys()
-    assert CliRunner().invoke(app, ["bench", "plot", str(results), str(again)]).exit_code == 0
-    assert f"{load.title()} a second" in image.read_text() == again.read_text()
+    assert f"{load.title()} a second" in image.read_text()

@@ -8,7 +8,7 @@ from tests.unit.cli.kit import Cli
 from woodpecker.bench.target import Target
 
 
-def test_both_processes_of_a_run_use_a_scratch_place_below_the_metadata(tmp_path, monkeypatch):
+def test_a_run_uses_a_scratch_place_below_the_metadata(tmp_path, monkeypatch):
     found, remove = [], Target.remove
 
     async def look_then_remove(self):
@@ -20,7 +20,16 @@ def test_both_processes_of_a_run_use_a_scratch_place_below_the_metadata(tmp_path
     monkeypatch.setattr(Target, "remove", look_then_remove)
     metadata = tmp_path / "metadata"
     Cli(str(tmp_path / "store")).ok(
-        "--metadata", metadata.as_uri(), "bench", "tail", "--count", "3"
+        "--metadata",
+        metadata.as_uri(),
+        "bench",
+        "append",
+        "--rate",
+        "100",
+        "--pairs",
+        "1",
+        "--seconds",
+        "0.05",
     )
     assert found == ["metadata"]
     assert list(metadata.iterdir()) == []
@@ -31,7 +40,7 @@ def test_both_processes_of_a_run_use_a_scratch_place_below_the_metadata(tmp_path
     [
         ("--metadata", ["append", "--nodes", "3"]),
         ("--metadata", ["stream"]),
-        ("--metadata", ["guard", "--baseline", "none.json"]),
+        ("--metadata", ["targets"]),
         ("--buffer", ["append"]),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shutil
@@ -15,12 +16,27 @@ from typer.testing import CliRunner
 
 from woodpecker.base.host.programs import require_program
 from woodpecker.bench import overview
-from woodpecker.bench.peers import sqlite
-from woodpecker.bench.peers.base import NotHere
+from woodpecker.bench.peers.base import NotHere, Peer
 from woodpecker.cli.main import app
 
 ROW = re.compile(r"^\| (.*) \| (.*) \| [\d,]+ MB/s \| [\d.]+ / [\d.]+ ms \|$", re.MULTILINE)
 TINY = ("--quick", "--seconds", "0.05")
+
+
+class ListLog:
+    def __init__(self):
+        self.sizes = []
+
+    async def append(self, payload):
+        await self.append_many([payload])
+
+    async def append_many(self, payloads):
+        await asyncio.to_thread(self.sizes.extend, map(len, payloads))
+
+
+@asynccontextmanager
+async def in_a_list(_place):
+    yield [Peer(name="A list", settings="in memory", log=ListLog())]
 
 
 @asynccontextmanager
@@ -44,7 +60,7 @@ def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch, last, r
     starts = {
         "disk": overview.PARTS["disk"][1],
         "Absent": absent,
-        "SQLite": partial(overview._peer, sqlite.started),
+        "List": partial(overview._peer, in_a_list),
         "plain": overview.PARTS["plain-disk"][1],
         "Far": last,
     }
@@ -55,7 +71,7 @@ def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch, last, r
     done = CliRunner().invoke(app, ["bench", "overview", "--store", str(tmp_path), *TINY])
     assert done.exit_code == exit_code, done.output
     assert "These are bursts of 0.05 s" in done.stdout
-    systems = ("Woodpecker, mode `file`", "SQLite", "Plain writes and syncs")
+    systems = ("Woodpecker, mode `file`", "A list", "Plain writes and syncs")
     assert ROW.findall(done.stdout) == [("Disk", system) for system in systems]
     assert "|\n|---|---|---|---|\n| Disk |" in done.stdout
     assert done.stdout.endswith(

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from woodpecker.bench import append, many_logs, reopen, tail
+from woodpecker.bench import append
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.raw_quorum import raw_quorum
 from woodpecker.bench.target import open_target
@@ -24,7 +24,7 @@ def children() -> set[str]:
 
 
 @pytest.mark.slow
-async def test_each_command_measures_nodes_and_ends_them(tmp_path):
+async def test_append_measures_nodes_and_ends_them(tmp_path):
     before = children()
     async with open_target(str(tmp_path), nodes=3) as target:
         plan = Plan(pairs=1, seconds=0.02)
@@ -36,14 +36,6 @@ async def test_each_command_measures_nodes_and_ends_them(tmp_path):
             assert row.ratio is not None and row.ratio > 0
             assert row.figures["node_syncs"] > 0
             assert row.figures["node_peak_rss_mb"] > 0
-        rows = await tail.run(target, tail.TailPlan(count=5), quiet)
-        assert [row.figures["entries"] for row in rows] == [5, 5]
-        few = many_logs.ManyPlan(count=3, idle_s=0.01, busy_s=0.05)
-        rows = await many_logs.run(target, few, quiet)
-        assert rows[-1].figures["node_fds"] > 0
-        wanted_open = reopen.OpenPlan(repeats=1, volume_bytes=1 << 20)
-        (row,) = await reopen.run(target, wanted_open, quiet)
-        assert row.figures["open_s"] > 0
     assert list(tmp_path.iterdir()) == []
     assert children() == before
 

@@ -46,8 +46,8 @@ def has_ended(process):
     ("words", "children"),
     [
         ("append --store {0} --nodes 2 --seconds 60", 2),
-        ("targets --store {0} --only restart", 2),
-        ("guard --update --baseline {0}/baseline.json", 0),
+        ("targets --store {0} --only backup_pause", 2),
+        ("append --server localbucket --seconds 60", 1),
     ],
     ids=["servers", "servers of a child", "temporary directory"],
 )

@@ -4,11 +4,8 @@ import asyncio
 import os
 from statistics import median
 
-from typer.testing import CliRunner
-
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import run_model
-from woodpecker.cli.dev.bench import app
 
 
 async def _timed(request):
@@ -68,11 +65,3 @@ def test_one_client_reads_what_another_wrote():
             return [entry.payload async for entry in (await other.open_log("orders")).read()]
 
     assert run_model(work) == [b"a", b"b"]
-
-
-def test_the_command_says_that_its_figures_are_those_of_the_model():
-    result = CliRunner().invoke(app, ["model", "--link", "20", "--seconds", "1"])
-    assert result.exit_code == 0, result.output
-    assert result.output.startswith("model of a bucket whose PUTs take 100 ms")
-    names = [line.split()[0] for line in result.output.splitlines()[1:]]
-    assert names == ["writing", "sealing", "takeover", "reading"]

@@ -1,20 +1,19 @@
-"""Tiny runs of every bench: rows are there, figures fit each other, nothing is left behind."""
+"""Tiny runs of ``bench append``: rows are there, figures fit each other, nothing is left behind."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 
 import pytest
 from typer.testing import CliRunner
 
 from woodpecker.base.host.machine import now
-from woodpecker.bench import append, loads, many_logs, mixed, read, reopen, tail
+from woodpecker.bench import append, loads
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.payloads import Payloads, make_pool
-from woodpecker.bench.raw_file import RawFile, read_files
+from woodpecker.bench.raw_file import RawFile
 from woodpecker.bench.raw_object import repeated
 from woodpecker.bench.target import make_target, open_target
 from woodpecker.cli.main import app
@@ -63,7 +62,6 @@ def test_the_raw_disk_finds_a_method_and_leaves_nothing(tmp_path):
         assert blocks.entries
         assert blocks.bytes >= blocks.entries * (1 << 20)
     assert small.bytes == small.entries * 4096 == len(small.latencies) * 4096
-    assert read_files([path], direct=False).bytes == 8 << 20
     disk.close()
     assert not list(tmp_path.iterdir())
 
@@ -135,52 +133,10 @@ async def test_what_a_load_counts_is_in_the_log(target, load):
             assert done.bytes == 2_000 * done.entries
 
 
-@pytest.mark.deep
-async def test_read_measures_sealed_segments_in_each_way(target):
-    wanted = read.ReadPlan(pairs=1, volume_bytes=3 << 20, sizes=(1024,))
-    rows = await read.run(target, wanted, quiet)
-    assert [row.name for row in rows] == [f"read {way} 1 KiB" for way in read.WAYS]
-    assert all(row.figures["mb_s"] > 0 and row.limit["mb_s"] > 0 for row in rows)
-
-
-@pytest.mark.integration
-async def test_tail_measures_readers_here_and_in_another_process(target):
-    rows = await tail.run(target, tail.TailPlan(count=20), quiet)
-    assert [row.figures["entries"] for row in rows] == [20, 20]
-
-
-@pytest.mark.integration
-async def test_open_takes_over_from_a_killed_writer(target):
-    wanted = reopen.OpenPlan(repeats=1, volume_bytes=1 << 20, in_flight=16)
-    (row,) = await reopen.run(target, wanted, quiet)
-    assert 0 < row.figures["open_s"] < row.figures["first_append_s"]
-
-
-async def test_many_logs_counts_descriptors(target):
-    wanted = many_logs.ManyPlan(count=5, idle_s=0.05, busy_s=0.1)
-    rows = await many_logs.run(target, wanted, quiet)
-    assert [row.name.partition(": ")[2] for row in rows] == [
-        "create", "open and append", "5 idle writers", "append again", "one entry a second each",
-    ]  # fmt: skip
-    assert rows[4].figures["entries_s"] > 0
-    assert rows[2].figures["open_fds"] > len(os.listdir("/proc/self/fd"))  # now all are closed
-
-
 @pytest.mark.parametrize("url", ["memory://x", "wp://host:1"])
 def test_only_directories_and_buckets_are_measured(url):
     with pytest.raises(InvalidRequest, match="directories and buckets"):
         make_target(url)
-
-
-@pytest.mark.slow
-async def test_mixed_runs_writers_followers_and_catching_up_at_once(target):
-    wanted = mixed.MixedPlan(
-        plan=SHORT, writers=2, tails=2, catch_ups=1, rate=500, size=1024, volume_bytes=1 << 20
-    )
-    _, appended, tailed, caught = await mixed.run(target, wanted, quiet)
-    assert appended.figures["entries_s"] > 0 and appended.ratio is not None
-    assert tailed.figures["entries"] > 0
-    assert caught.figures["mb_s"] > 0
 
 
 @pytest.mark.integration
@@ -216,10 +172,9 @@ def test_the_command_writes_json_compares_and_draws(tmp_path):
     [
         ["append", "--mode", "slow"],
         ["append", "--server", "none"],
-        ["tail", "--compare", "none.json"],
-        ["read", "--nodes", "3"],
-        ["tail", "--count", "1", "--plot", "/x.svg"],
-        ["tail", "--count", "1", "--json", "/none/x.json"],
+        ["append", "--compare", "none.json"],
+        ["append", "--plot", "/x.svg"],
+        ["append", "--json", "/none/x.json"],
     ],
 )
 def test_mistakes_are_refused(tmp_path, arguments):

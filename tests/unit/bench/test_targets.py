@@ -20,7 +20,7 @@ TIMES = Goal("alone", 1.3, "x")
 RATE = Goal("read", 900, " MB/s")
 PLAN = Plan(pairs=1, seconds=0.05)
 # On a busy machine, a Kafka that has just started does not deliver the messages of its warm-up in time.
-MARKS = dict.fromkeys(["keyed", "small_requests"], pytest.mark.alone)
+MARKS = {"small_requests": pytest.mark.alone}
 PARTS = [pytest.param(part, marks=MARKS.get(part, ())) for part in targets.PARTS]
 
 
@@ -57,7 +57,7 @@ def test_a_part_can_be_imported(part):
 
 async def test_an_unknown_part_is_refused(tmp_path):
     async with open_target(str(tmp_path)) as target:
-        with pytest.raises(InvalidRequest, match=r"--only 'fast': choose from .*lone"):
+        with pytest.raises(InvalidRequest, match=r"--only 'fast': choose from .*queues"):
             await targets.run(target, PLAN, print, only=("fast",))
 
 

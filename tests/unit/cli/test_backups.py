@@ -168,8 +168,8 @@ def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
         "export log URL", "import copy URL", "append log URL", "produce channel URL",
         "up --advertise 127.0.0.1 --dir URL", "logstore serve --dir URL", "dev cluster --dir URL",
         "up --secret-file URL", "node serve --tls-ca URL", "log list --buffer URL",
-        "mirror run --client-config URL", "bench open --json URL", "bench open --plot URL",
-        "bench open --compare URL", "bench guard --baseline URL",
+        "mirror run --client-config URL", "bench append --json URL", "bench append --plot URL",
+        "bench append --compare URL",
     ],
 )  # fmt: skip
 def test_no_command_takes_a_url_for_a_local_path(cli, tmp_path, command):

@@ -35,13 +35,9 @@ UNUSED = [
     ("node serve --kafka-auto-create off", "--kafka-auto-create"),
     ("up --json -o table", "--output"),
     ("docs cli -o json", "--output"),
-    ("bench tail -o json", "--output"),
+    ("bench append -o json", "--output"),
     ("bench append --server localbucket --store s", "--store"),
-    ("--store s bench guard --baseline b", "--store"),
-    ("bench console --nodes 3", "--nodes"),
-    ("bench peers --peer nats --kafka h:1", "--kafka"),
-    ("bench peers --peer nats --pulsar h:1", "--pulsar"),
-    ("bench mixed --catch-ups 0 --volume 5", "--volume"),
+    ("bench kafka --nodes 3", "--nodes"),
     ("consume x --type a --type=b", "--type"),
 ]
 USED = [
@@ -55,8 +51,6 @@ USED = [
     "node serve --kafka h:1 --kafka-auto-create off",
     "logstore serve --http h:1 --http-tls on",
     "docs -o json",
-    "bench guard --baseline b --store s",
-    "bench peers --kafka h:1",
     "consume x --type a --type a --property a=1 --property b=2",
     "produce x -m --type --type t -m --type",
 ]

@@ -1,6 +1,6 @@
 """However many records a batch has, the event loop does little in each of its iterations.
 
-The work is counted in calls of functions. ``python -m benchmarks.odd_batches`` prints CPU times.
+The work is counted in calls of functions.
 """
 
 from __future__ import annotations

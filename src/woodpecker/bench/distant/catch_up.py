@@ -83,11 +83,6 @@ async def catch_up(bucket: ModelBucket, *, megabytes: int) -> tuple[CatchUp, Cat
         )
 
 
-async def delivered_share(bucket: ModelBucket) -> float:
-    """Return the share of the bytes that a short catch-up reads which its Kafka consumer gets."""
-    return 1 / (await catch_up(bucket, megabytes=64))[0].read_per_delivered
-
-
 async def _fetch_all(service: ModelService) -> int:
     partition = await service.context.partitions.open(TOPIC, 0)
     start = offset = await partition.start_offset()

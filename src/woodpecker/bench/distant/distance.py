@@ -37,6 +37,10 @@ class Distance:
         return size_bytes / (self.request_mb_s * 1e6)
 
 
+# For a proxy that only counts requests.
+NO_DISTANCE = Distance(put_ms=0, get_ms=0, request_mb_s=1e9)
+
+
 @dataclass(slots=True)
 class Traffic:
     """Requests and their bytes by kind: ``put``, ``get``, ``head``, ``list`` and ``delete``.

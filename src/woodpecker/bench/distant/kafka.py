@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -13,7 +12,6 @@ from itertools import cycle
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.model import ModelBucket
-from woodpecker.bench.figures import Slice
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
@@ -218,15 +216,3 @@ async def steady_latencies(bucket: ModelBucket, *, seconds: float, rate: float) 
             await asyncio.sleep(1 / rate)
         await asyncio.sleep(WARM_UP_S)
         return producer.latencies
-
-
-async def small_batches(bucket: ModelBucket, *, count: int = 2048, a_turn: int = 32) -> Slice:
-    """Send small batches, many in each turn of the event loop, and return their CPU time."""
-    async with producer_on(bucket) as producer:
-        begin = time.thread_time()
-        for number, frame in zip(range(1, count + 1), requests_of(100), strict=False):
-            await producer.send(frame)
-            if number % a_turn == 0:
-                await asyncio.sleep(0.1)
-        await asyncio.sleep(WARM_UP_S)
-        return Slice(entries=len(producer.latencies), cpu_seconds=time.thread_time() - begin)

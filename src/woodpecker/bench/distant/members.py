@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from woodpecker.bench.distant.distance import Distance, Traffic
-from woodpecker.bench.distant.model import ModelBucket, run_model
+from woodpecker.bench.distant.distance import Traffic
+from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.log.rules.costs import MONTH_S, price_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.servers.members import SimulatedMember
 
@@ -83,10 +83,3 @@ async def steady_cost(
         traffic = bucket.traffic() - before
         await sending
     return cost_per_month(traffic, seconds)
-
-
-def bill_against_one_log_each() -> float:
-    """Return the cost of one PUT after another on each member, as a share of the default's cost."""
-    distance = Distance(put_ms=60)
-    cost = run_model(partial(steady_cost, settings=DEFAULTS, seconds=5, rate=200), distance)
-    return len(NAMES) * price_of("put") * MONTH_S * 1000 / distance.put_ms / cost

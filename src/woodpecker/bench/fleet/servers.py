@@ -23,9 +23,8 @@ from woodpecker.bench.fleet import plan as plans
 from woodpecker.bench.fleet.connection import Client
 from woodpecker.bench.fleet.plan import Fleet, FleetPlan, Site
 from woodpecker.bench.group_client import patiently
-from woodpecker.bench.peers.base import client_library
+from woodpecker.bench.peers.base import cache_directory, client_library
 from woodpecker.bench.peers.kafka_server import kafka_command
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable

@@ -12,6 +12,7 @@ from typing import Any
 
 from woodpecker.app.streaming import connect
 from woodpecker.bench.append import Say
+from woodpecker.bench.archive_rounds import WORKING, server_settings
 from woodpecker.bench.distant.catch_up import (
     VALUE_BYTES,
     CatchUp,
@@ -24,7 +25,6 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.kafka import PARTITIONS
 from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.distant.proxy import DelayedBucket, delayed
-from woodpecker.bench.goals.archiving import WORKING, server_settings
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.kafka import woodpecker_server
 from woodpecker.bench.pairs import Plan

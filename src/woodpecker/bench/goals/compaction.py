@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 from woodpecker.base.host.machine import cpu_seconds_of, now, peak_rss_mb, rss_mb
 from woodpecker.bench.append import Say
-from woodpecker.bench.goals.archiving import RESTING, server_settings
+from woodpecker.bench.archive_rounds import RESTING, server_settings
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.kafka import woodpecker_server
 from woodpecker.bench.pairs import Plan

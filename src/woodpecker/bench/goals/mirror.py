@@ -29,8 +29,8 @@ from woodpecker.bench.figures import pair_ratio
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.kafka import woodpecker_server
 from woodpecker.bench.pairs import Plan
+from woodpecker.bench.peers.base import cache_directory
 from woodpecker.bench.peers.kafka_server import HEAP, kafka_jars, kafka_server
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import running
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.admin.routing import Router

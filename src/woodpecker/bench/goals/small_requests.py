@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from woodpecker.bench.append import Say
+from woodpecker.bench.bystander import probe_versions
 from woodpecker.bench.distant.cluster import quorum_cluster
 from woodpecker.bench.figures import percentile
 from woodpecker.bench.goals.table import Found, Goal
@@ -19,7 +20,6 @@ from woodpecker.bench.kafka import CACHED, OURS
 from woodpecker.bench.keyed.clients import KeyedSlice, keyed_figures, keyed_load
 from woodpecker.bench.keyed.run import CLIENTS, KeyedPlan, Server, started_servers
 from woodpecker.bench.pairs import Plan
-from woodpecker.bench.quiet_topic import probe_versions
 
 PARTITIONS, SIZE_BYTES = 32, 200
 # The bystander waits for each response, so at a higher rate it would queue behind itself.

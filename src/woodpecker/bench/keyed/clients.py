@@ -21,10 +21,9 @@ from statistics import median
 
 from woodpecker.base.host.machine import cpu_seconds_of, now
 from woodpecker.bench.figures import Slice, latency_figures, total
-from woodpecker.bench.peers.base import find_program
+from woodpecker.bench.peers.base import cache_directory, find_program
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.peers.kafka_server import kafka_jars
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import (
     running,
 )

@@ -16,8 +16,8 @@ from woodpecker.bench.kafka import CACHED, OURS, scratch_directory, woodpecker_s
 from woodpecker.bench.keyed.clients import KeyedSlice, keyed_figures, keyed_load
 from woodpecker.bench.keyed.librdkafka import STAMP
 from woodpecker.bench.pairs import Plan
+from woodpecker.bench.peers.base import cache_directory
 from woodpecker.bench.peers.kafka_server import kafka_server
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest

@@ -27,8 +27,8 @@ from woodpecker.base.host.machine import (
 )
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.bench.lasting.plan import LastingPlan
+from woodpecker.bench.peers.base import cache_directory
 from woodpecker.bench.peers.kafka_server import kafka_server, retention_settings
-from woodpecker.bench.peers.run import cache_directory
 from woodpecker.bench.processes import HOST, TRY_S, free_port, kill, running, serving
 from woodpecker.bench.target import Target, open_target
 from woodpecker.errors import Unavailable

@@ -44,16 +44,19 @@ class Peer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerPlace:
-    """Where a peer may work: a scratch directory, a cache that stays, addresses of running brokers."""
+    """Where a peer may work: a scratch directory, and a cache that stays."""
 
     directory: Path
     cache: Path
-    kafka: str | None = None
-    pulsar: str | None = None
 
 
 Starter = Callable[[PeerPlace], AbstractAsyncContextManager[Sequence[Peer]]]
 """Starts a peer, in one or more settings. Raises: NotHere."""
+
+
+def cache_directory() -> Path:
+    """What is fetched once stays there."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "woodpecker"
 
 
 def server_version(program: str) -> str:

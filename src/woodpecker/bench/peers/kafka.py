@@ -1,4 +1,4 @@
-"""Apache Kafka: a broker that is given, or one of our own; synced for every batch, and as it comes."""
+"""Apache Kafka: one broker, synced for every batch, and as it comes."""
 
 from __future__ import annotations
 
@@ -80,13 +80,10 @@ async def started(place: PeerPlace, *, keep_bytes: int = 0) -> AsyncIterator[Seq
     limit = {"retention.bytes": str(keep_bytes)} if keep_bytes else {}
     library = client_library("confluent_kafka", "confluent-kafka")
     async with AsyncExitStack() as stack:
-        if place.kafka is not None:
-            address, pids, what = place.kafka, list[int](), f"broker at {place.kafka}"
-        else:
-            retention = retention_settings(keep_bytes) if keep_bytes else ""
-            server = kafka_server(place.directory, place.cache, settings=retention)
-            address, pid = await stack.enter_async_context(server)
-            pids, what = [pid], f"Kafka {VERSION}, 1 node (KRaft)"
+        retention = retention_settings(keep_bytes) if keep_bytes else ""
+        server = kafka_server(place.directory, place.cache, settings=retention)
+        address, pid = await stack.enter_async_context(server)
+        pids, what = [pid], f"Kafka {VERSION}, 1 node (KRaft)"
         single, bulk = (stack.enter_context(_Polled(library, address, ms)) for ms in (0, BULK_MS))
         peers = []
         for name, (config, text) in SETTINGS.items():

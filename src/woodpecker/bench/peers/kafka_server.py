@@ -83,7 +83,7 @@ async def kafka_command(
 
     ``settings`` has further lines of its properties, which may use ``{port}`` and ``{controller}``.
     """
-    java = find_program("java", "give --kafka HOST:PORT, or install java 17 and mvn to start one")
+    java = find_program("java", "install java 17 and mvn")
     jars = await kafka_jars(cache)
     port, controller = free_port(), free_port()
     properties = directory / "kafka.properties"

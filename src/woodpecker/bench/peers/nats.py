@@ -11,7 +11,6 @@ from typing import Any
 
 from woodpecker.bench.peers.base import (
     NotHere,
-    Peer,
     PeerPlace,
     client_library,
     find_program,
@@ -99,10 +98,3 @@ async def running(place: PeerPlace, *, is_synced: bool = True) -> AsyncIterator[
         settings = f"{version}, 1 server, stream on disk, {worth}; nats-py, up to {PENDING} pending"
         yield Running(stream, settings, process.pid, f"{HOST}:{port}", version)
         await connection.close()
-
-
-@asynccontextmanager
-async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
-    """See ``Starter``."""
-    async with running(place) as found:
-        yield [Peer(name=NAME, settings=found.settings, log=found, pids=[found.pid])]

@@ -1,4 +1,4 @@
-"""Apache Pulsar, with a broker that is given or with one of our own."""
+"""Apache Pulsar, with one broker."""
 
 from __future__ import annotations
 
@@ -61,13 +61,9 @@ async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
     """See ``Starter``."""
     pulsar = client_library("pulsar", "pulsar-client")
     async with AsyncExitStack() as stack:
-        if place.pulsar is not None:
-            address, pids = place.pulsar, list[int]()
-            what = f"broker at {address}: durable as it is set up"
-        else:
-            server = pulsar_server(place.directory, place.cache)
-            address, pid = await stack.enter_async_context(server)
-            pids, what = [pid], f"Pulsar {VERSION}, 1 bookie: synced before each acknowledgement"
+        server = pulsar_server(place.directory, place.cache)
+        address, pid = await stack.enter_async_context(server)
+        pids, what = [pid], f"Pulsar {VERSION}, 1 bookie: synced before each acknowledgement"
         client = pulsar.Client(
             f"pulsar://{address}",
             operation_timeout_seconds=TIMEOUT_S,

@@ -19,8 +19,7 @@ class CommandLine:
     """The options that were typed before or after a command's name, by their long names."""
 
     def __init__(self, ctx: Any) -> None:  # noqa: ANN401  click's or typer's own context
-        self.own = _typed_in(ctx)
-        self._typed = {**_typed_in(ctx.find_root()), **self.own}
+        self._typed = {**_typed_in(ctx.find_root()), **_typed_in(ctx)}
         self._session: Session = ctx.obj
         names: list[str] = []
         while ctx.parent is not None:
@@ -114,33 +113,16 @@ RULES = (
         ("dev kafka",), ("--output",), "only the command that it runs prints anything",
         lambda line: line.asks_for_json and line["command"],
     ),
-    Rule(("bench guard",), ("--output",), "this command prints only text", lambda line: line.asks_for_json),
     Rule(
         ("docs",), ("--output",), "a page is printed as Markdown",
         lambda line: line.asks_for_json and line["page"],
     ),
     Rule(
         ("bench",), ("--output",), "for JSON, use --json -",
-        lambda line: line.asks_for_json and "--json" not in line and line.command != "bench guard",
+        lambda line: line.asks_for_json and "--json" not in line,
     ),
     Rule(("bench",), ("--store",), "--server starts a store of its own", lambda line: "--server" in line),
-    Rule(
-        ("bench guard",), ("--store",), "it takes a directory only after its own name",
-        lambda line: "--store" not in line.own,
-    ),
-    Rule(("bench console", "bench kafka"), ("--nodes",), "this benchmark starts its own servers"),
-    Rule(
-        ("bench peers",), ("--kafka",), "--peer does not name kafka",
-        lambda line: "kafka" not in (line["--peer"] or ["kafka"]),
-    ),
-    Rule(
-        ("bench peers",), ("--pulsar",), "--peer does not name pulsar",
-        lambda line: "pulsar" not in (line["--peer"] or ["pulsar"]),
-    ),
-    Rule(
-        ("bench mixed",), ("--volume",), "with --catch-ups 0 nobody reads it",
-        lambda line: line["--catch-ups"] == 0,
-    ),
+    Rule(("bench kafka",), ("--nodes",), "this benchmark starts its own servers"),
 )  # fmt: skip
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -12,14 +11,9 @@ from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.dev.bench_lasting import lasting
 from woodpecker.cli.dev.bench_run import (
     Run,
-    draw,
     measure,
     measuring,
-    metadata_for,
     print_progress,
-    read_file,
-    say,
-    write_file,
 )
 from woodpecker.errors import InvalidRequest
 
@@ -71,21 +65,6 @@ Keep = Annotated[
         help="Seal segments and trim the log to this size during the run.",
     ),
 ]
-TotalRate = Annotated[
-    float,
-    typer.Option(min=1, help="The entries per second that all writers offer together (open loop)."),
-]
-Unsealed = Annotated[
-    int | None,
-    typer.Option(metavar="BYTES", help="How much unsealed data the killed writer leaves behind."),
-]
-Peers = Annotated[
-    list[str] | None,
-    typer.Option(
-        metavar="nats|redis|...",
-        help="The system to compare with. Can be repeated. [default: all that are installed]",
-    ),
-]
 Rounds = Annotated[
     int | None, typer.Option(min=1, help="The number of measurements of each system.")
 ]
@@ -114,14 +93,6 @@ WithPeer = Annotated[bool, typer.Option(help="Also run the keyed load against Ap
 Parts = Annotated[
     list[str] | None,
     typer.Option(metavar="PART", help="Measure only this part of the table. Can be repeated."),
-]
-Link = Annotated[
-    float | None,
-    typer.Option(min=1, metavar="MB/S", help="The bandwidth to the bucket. [default: no limit]"),
-]
-GuardStore = Annotated[
-    str | None,
-    typer.Option(metavar="DIR", help="The directory to run in. [default: a temporary directory]"),
 ]
 
 
@@ -169,149 +140,6 @@ def append(
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
-@app.command("read")
-@measuring
-def read(
-    run: Run,
-    size: Annotated[
-        list[int] | None, typer.Option(metavar="BYTES", help="The size of an entry.")
-    ] = None,
-    volume: Annotated[
-        int | None, typer.Option(metavar="BYTES", help="How much data to write and then read.")
-    ] = None,
-    tables: Annotated[bool, typer.Option("--tables", help="Measure only to_arrow.")] = False,
-    pairs: Pairs = None,
-    quick: Quick = False,
-) -> None:
-    """Measure how fast sealed segments are read, in each form that readers get."""
-    from woodpecker.bench import read as bench
-
-    if run.nodes is not None:
-        raise InvalidRequest(
-            "sealed segments are read from the store, also in mode quorum: leave --nodes out"
-        )
-    wanted = bench.ReadPlan(
-        pairs=pairs or (2 if quick else 7),
-        volume_bytes=volume or (64 << 20 if quick else 512 << 20),
-        sizes=size or (() if tables else bench.SIZES),
-        tables=tables or not size,
-    )
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
-@app.command("tail")
-@measuring
-def tail(
-    run: Run,
-    count: Annotated[int | None, typer.Option(min=1, help="The number of entries.")] = None,
-    quick: Quick = False,
-) -> None:
-    """Measure how soon an acknowledged entry reaches a reader that follows the log."""
-    from woodpecker.bench import tail as bench
-
-    wanted = bench.TailPlan(count=count or (500 if quick else 3000))
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
-@app.command("mixed")
-@measuring
-def mixed(
-    run: Run,
-    writers: Annotated[
-        int, typer.Option(min=1, help="The number of writers, each with its own log.")
-    ] = 4,
-    tails: Annotated[
-        int, typer.Option(min=0, help="The number of readers that follow each log.")
-    ] = 1,
-    catch_ups: Annotated[
-        int, typer.Option(min=0, help="The number of readers that read a backlog.")
-    ] = 1,
-    rate: TotalRate = 2000,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
-    volume: Annotated[
-        int | None, typer.Option(metavar="BYTES", help="The size of the backlog.")
-    ] = None,
-    pairs: Annotated[int | None, typer.Option(min=1, help="The number of measurements.")] = None,
-    seconds: Seconds = None,
-    quick: Quick = False,
-) -> None:
-    """Measure writers, following readers and backlog readers at the same time."""
-    from woodpecker.bench import mixed as bench
-    from woodpecker.bench.pairs import Plan
-
-    wanted = bench.MixedPlan(
-        plan=Plan(pairs=pairs or (3 if quick else 10), seconds=seconds or (0.3 if quick else 1.0)),
-        writers=writers,
-        tails=tails,
-        catch_ups=catch_ups,
-        rate=rate,
-        size=size,
-        volume_bytes=volume or (64 << 20 if quick else 256 << 20),
-    )
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
-@app.command("open")
-@measuring
-def open_(
-    run: Run,
-    volume: Unsealed = None,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 16_384,
-    flush_every: Annotated[
-        int, typer.Option(help="The number of entries per block. 0 writes large blocks.")
-    ] = 0,
-    repeats: Annotated[
-        int | None, typer.Option(min=1, help="The number of writers to kill.")
-    ] = None,
-    quick: Quick = False,
-) -> None:
-    """Measure how long it takes to take a log over from a killed writer."""
-    from woodpecker.bench import reopen as bench
-
-    wanted = bench.OpenPlan(
-        repeats=repeats or (1 if quick else 3),
-        volume_bytes=volume or (64 << 20 if quick else 1 << 30),
-        size=size,
-        in_flight=flush_every,
-    )
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
-@app.command("backup")
-@measuring
-def backup(
-    run: Run,
-    volume: Annotated[
-        int | None,
-        typer.Option(min=1 << 20, metavar="BYTES", help="The size of the store. [default: 2 GB]"),
-    ] = None,
-    quick: Quick = False,
-) -> None:
-    """Measure a full and an incremental backup and a restore, beside a plain copy."""
-    from woodpecker.bench import backup as bench
-
-    volume_bytes = volume or (100_000_000 if quick else 2_000_000_000)
-    measure(run, lambda target, say: bench.run(target, volume_bytes, say))
-
-
-@app.command("many-logs")
-@measuring
-def many_logs(
-    run: Run,
-    count: Annotated[int | None, typer.Option(min=1, help="The number of logs.")] = None,
-    idle: Annotated[
-        float | None, typer.Option(min=0.01, help="How many seconds to measure the idle logs.")
-    ] = None,
-    quick: Quick = False,
-) -> None:
-    """Measure thousands of open logs, both idle and with one entry per second each."""
-    from woodpecker.bench import many_logs as bench
-
-    count = count or (200 if quick else 10_000)
-    wanted = bench.ManyPlan(count=count, idle_s=idle or bench.IDLE_S)
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
 @app.command("overview")
 @measuring
 def overview(
@@ -336,52 +164,6 @@ def overview(
     work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 20.0, only=only or ())
     if has_failed(measure(run, lambda target, _: work(target, print_progress), bench.lines)):
         raise typer.Exit(1)
-
-
-@app.command("peers")
-@measuring
-def peers(
-    run: Run,
-    peer: Peers = None,
-    kafka: Annotated[
-        str | None,
-        typer.Option(metavar="HOST:PORT", help="Use this Kafka broker. [default: start one]"),
-    ] = None,
-    pulsar: Annotated[
-        str | None,
-        typer.Option(metavar="HOST:PORT", help="Use this Pulsar broker. [default: start one]"),
-    ] = None,
-    size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
-    in_flight: Annotated[
-        list[int] | None,
-        typer.Option(metavar="N", help="The number of tasks that append concurrently."),
-    ] = None,
-    rate: EntryRates = None,
-    pairs: Rounds = None,
-    seconds: Seconds = None,
-    quick: Quick = False,
-) -> None:
-    """Compare Woodpecker with other log systems on the same payloads and disk.
-
-    The report also says what an acknowledgement guarantees in each system.
-    """
-    from woodpecker.bench.pairs import Plan
-    from woodpecker.bench.peers import run as bench
-
-    for name in peer or ():
-        if name not in bench.PEERS:
-            raise InvalidRequest(f"--peer {name!r}: choose one of {', '.join(bench.PEERS)}")
-    wanted = bench.PeersPlan(
-        plan=Plan(pairs=pairs or (3 if quick else 7), seconds=seconds or (0.3 if quick else 0.7)),
-        peers=peer or tuple(bench.PEERS),
-        size=size,
-        in_flight=in_flight or (1, 64),
-        rates=rate or (),
-        warm_up_s=0.3 if quick else 2.0,
-        kafka=kafka,
-        pulsar=pulsar,
-    )
-    measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
 @app.command("kafka")
@@ -479,36 +261,6 @@ def stream(
 app.command("lasting")(lasting)
 
 
-@app.command("plot")
-def plot(
-    results: Annotated[Path, typer.Argument(help="A file that --json has written.")],
-    image: Annotated[Path, typer.Argument(help="The SVG file to write.")],
-) -> None:
-    """Draw the plot of an earlier run."""
-    from woodpecker.bench.report import from_json
-
-    draw(from_json(read_file(results), where=str(results)), image)
-
-
-@app.command("console")
-@measuring
-def console(
-    run: Run,
-    people: Annotated[
-        int, typer.Option(min=1, help="The number of people who have the overview open.")
-    ] = 10,
-    seconds: Annotated[
-        float | None, typer.Option(min=0.01, help="The duration of each part, in seconds.")
-    ] = None,
-    quick: Quick = False,
-) -> None:
-    """Measure the load that the console puts on a service, with and without viewers."""
-    from woodpecker.bench import console as bench
-
-    wanted = bench.ConsolePlan(people=people, seconds=seconds or (2.0 if quick else 15.0))
-    measure(run, lambda target, say: bench.run(target, wanted, say))
-
-
 @app.command("targets")
 @measuring
 def targets(
@@ -519,7 +271,7 @@ def targets(
     ] = None,
     only: Parts = None,
     megabytes: Annotated[
-        int | None, typer.Option(min=16, help="The backlog for the parts catch_up and rebalance.")
+        int | None, typer.Option(min=16, help="The backlog for the part catch_up.")
     ] = None,
     quick: Annotated[
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
@@ -532,95 +284,3 @@ def targets(
     pairs, seconds = pairs or (1 if quick else 3), seconds or (0.2 if quick else 0.8)
     plan = Plan(pairs=pairs, seconds=seconds, megabytes=megabytes or 0)
     measure(run, lambda target, say: bench.run(target, plan, say, only=only or ()))
-
-
-@app.command("profile")
-@measuring
-def profile(
-    run: Run,
-    seconds: Annotated[int, typer.Option(min=1, help="The duration of each load, in seconds.")] = 5,
-) -> None:
-    """Show where clients and servers spend CPU time on small requests.
-
-    This needs py-spy.
-    """
-    from woodpecker.bench import profile as bench
-
-    measure(run, lambda target, say: bench.run(target, seconds, say))
-
-
-@app.command("model")
-def model(
-    put_ms: Annotated[
-        float, typer.Option(min=1, max=10_000, help="The median latency of a PUT.")
-    ] = 100,
-    link: Link = None,
-    size: Annotated[
-        int, typer.Option(min=1024, max=4 << 20, metavar="BYTES", help="The size of an entry.")
-    ] = 16_384,
-    seconds: Annotated[
-        float, typer.Option(min=0.1, max=600, help="The duration in virtual time, in seconds.")
-    ] = 20,
-) -> None:
-    """Write, seal, take over and read a log on a simulated distant bucket.
-
-    The simulation runs on virtual time, so CPU time does not affect the results.
-    """
-    from woodpecker.bench.distant.distance import Distance
-    from woodpecker.bench.distant.flood import life_of_a_log
-    from woodpecker.bench.distant.model import run_model
-
-    work = partial(life_of_a_log, seconds=seconds, entry_bytes=size)
-    life = run_model(work, Distance(put_ms=put_ms), link_mb_s=link)
-    sealed = f"{life.sealed_mb_s:,.0f} MB/s" if life.sealed_mb_s else "needs more --seconds"
-    print(f"model of a bucket whose PUTs take {put_ms:g} ms; these are not figures of this machine")
-    print(f"writing   {life.written_mb_s:,.0f} MB/s, {life.puts_per_gib:,.0f} PUTs per GiB")
-    print(f"sealing   {sealed}")
-    print(f"takeover  {life.takeover_s:.1f} s")
-    print(f"reading   {life.read_mb_s:,.0f} MB/s")
-
-
-@app.command("guard")
-def guard(
-    ctx: typer.Context,
-    baseline: Annotated[
-        Path, typer.Option(metavar="FILE", help="The results of an earlier run with --update.")
-    ],
-    store: GuardStore = None,
-    update: Annotated[bool, typer.Option("--update", help="Write a new baseline.")] = False,
-) -> None:
-    """Compare performance with a baseline, to detect large regressions.
-
-    The exit code is 1 if a result has fallen below half of its baseline.
-    """
-    from woodpecker.base.host.machine import interpreter_build, load_average
-    from woodpecker.bench import guard as bench
-    from woodpecker.bench.report import Report, from_json, to_json
-    from woodpecker.bench.stopping import run_benchmark
-
-    metadata_for(ctx)
-    load = load_average()
-    if update:
-        rows = run_benchmark(bench.below(store, lambda base: bench.baseline(base, say)))
-        report = Report(
-            command="guard",
-            store="scratch",
-            rows=rows,
-            load_average=load,
-            build=interpreter_build(),
-            loop="asyncio",
-        )
-        write_file(baseline, to_json(report) + "\n")
-        return
-    was = bench.ratios(from_json(read_file(baseline), where=str(baseline)).rows)
-    scores = run_benchmark(bench.below(store, lambda base: bench.run(base, was, say)))
-    missing = was.keys() - scores.keys()
-    if missing:
-        raise InvalidRequest(
-            "these results of the baseline are no longer measured: "
-            f"{', '.join(sorted(missing))}; run with --update"
-        )
-    verdicts = bench.judged(was, scores)
-    print("\n".join(map(str, verdicts)))
-    if any(verdict.is_collapse for verdict in verdicts):
-        raise typer.Exit(1)

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
 PRICES = RequestPrices()
 STDOUT = Path("-")
-# The others start servers, or set up stores of their own.
-WITH_METADATA = ("append", "read", "tail", "mixed", "open", "many-logs")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,11 +157,12 @@ def metadata_for(ctx: typer.Context, *, nodes: int | None = None) -> str | None:
         raise InvalidRequest(
             "bench does not take --buffer: measure that directory with --store DIR"
         )
-    if ctx.info_name in WITH_METADATA and nodes is None:
+    # The other benchmarks start servers, or set up stores of their own.
+    if ctx.info_name == "append" and nodes is None:
         return session.config.text("metadata")
     if session.flags.get("metadata") is not None:
         raise InvalidRequest(
-            f"--metadata applies only to bench {', '.join(WITH_METADATA)}, without --nodes: leave it out"
+            "--metadata applies only to bench append, without --nodes: leave it out"
         )
     return None
 

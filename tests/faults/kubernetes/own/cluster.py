@@ -20,7 +20,7 @@ from tests.processes import clean_env, running
 from tests.seeds import ROOT
 
 from woodpecker.base.host.programs import MADE
-from woodpecker.bench.peers.run import cache_directory
+from woodpecker.bench.peers.base import cache_directory
 from woodpecker.testing.servers.minio import QUIET, MinioServer
 
 HERE, CACHE = Path(__file__).parent, cache_directory() / "kubernetes"

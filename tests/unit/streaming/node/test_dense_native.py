@@ -1,6 +1,6 @@
 """However large a native request is, the event loop does little in each of its iterations.
 
-The work is counted in lines of the product. ``python -m benchmarks.odd_batches`` prints CPU times.
+The work is counted in lines of the product.
 """
 
 from __future__ import annotations
