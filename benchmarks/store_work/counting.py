@@ -8,12 +8,13 @@ from collections import Counter
 from contextlib import AsyncExitStack, ExitStack
 from unittest.mock import patch
 
+from tests.kit.sim.stores import run_on_stores
+
 from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.log.rules.disk_space import DiskSpace, headroom_of
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.streaming import Standalone
-from woodpecker.testing.sim.stores import run_on_stores
 
 MESSAGE = random.Random(0).randbytes(200_000)
 PARTITIONS = 4

@@ -165,11 +165,11 @@ def test_only_benchmarks_and_the_test_broker_import_the_tools_for_tests() -> Non
         "woodpecker.cli.dev.kafka",
         "woodpecker.bench.servers",
         "woodpecker.bench.company",
-        "woodpecker.bench.backup",
+        "benchmarks.backup.__main__",
         "woodpecker.bench.distant.kafka",
         "woodpecker.bench.distant.members",
         "woodpecker.bench.distant.model",
-        "woodpecker.bench.freeing",
+        "tests.kit.loads.freeing",
         "woodpecker.bench.goals.fixture",
     )
     assert not [

@@ -7,10 +7,10 @@ import random
 
 import pytest
 from tests.kit.conformance.disk import DiskSuite
+from tests.kit.sim.disk import SimDisk
 
 from woodpecker.log.disk.direct_file import DataFile
 from woodpecker.log.journal.disk_files import DirectoryDisk
-from woodpecker.testing.sim_disk import SimDisk
 
 
 class TestDirectory(DiskSuite):

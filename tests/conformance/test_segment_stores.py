@@ -10,6 +10,7 @@ import random
 import pytest
 import pytest_asyncio
 from tests.kit.conformance.segment_store import SegmentStoreSuite
+from tests.kit.sim.disk import SimDisk
 from tests.unit.log.segments.quorum_kit import FakeCluster
 
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -24,7 +25,6 @@ from woodpecker.log.storage.cloud import CloudObjectStore
 from woodpecker.log.storage.local import LocalObjectStore
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.log.storage.url import parse_store_url
-from woodpecker.testing.sim_disk import SimDisk
 
 RUNTIME = SystemRuntime()
 

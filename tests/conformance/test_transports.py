@@ -7,12 +7,12 @@ import socket
 import pytest
 from tests.kit.conformance.transport import MIB, TransportSuite
 from tests.kit.servers.certificates import make_certificates
+from tests.kit.sim.network import Conditions, MemoryNetwork
 
 from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.base.security.credentials import Access
 from woodpecker.log.rpc.settings import WireSettings
 from woodpecker.log.rpc.tcp import TcpTransport, serve
-from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 
 
 @pytest.fixture(scope="module")

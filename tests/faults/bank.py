@@ -17,6 +17,7 @@ from tests.faults import bank_clients
 from tests.faults.bank_clients import CHANNEL, LANES, MUTANTS, READS, SNAPSHOTS, WRITERS
 from tests.faults.splits import ONE_LOG
 from tests.kit.faults.service_runs import kill_for_a_while, pause_for_a_while
+from tests.kit.history.violation import Violation
 from tests.kit.rig.cluster import BUSY, Cluster
 from tests.kit.rig.command import flag, scenario
 from tests.kit.rig.history import History
@@ -25,7 +26,6 @@ from tests.kit.rig.run import TIED, Failed
 import woodpecker as wp
 from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.process import ServerProcess
-from woodpecker.testing.violation import Violation
 
 SHARDS, REPLICAS = 3, ("replica-1", "replica-2")
 ORIGINAL, RESTORED = "original-store", "restored-store"

@@ -10,13 +10,12 @@ import sys
 from collections import Counter
 
 import pytest
+from tests.kit.history.violation import Violation
 from tests.kit.rig.command import SKIPPED
 from tests.kit.rig.report import Report
 from tests.kit.rig.run import TIED
 from tests.processes import clean_env
 from tests.seeds import ROOT
-
-from woodpecker.testing.violation import Violation
 
 
 def play(line, directory, *, seed=1, code=0):

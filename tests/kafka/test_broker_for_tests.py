@@ -10,10 +10,10 @@ import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
+from tests.kafka.first_message import VALUE, with_confluent_kafka
 from tests.kafka.test_mirror import until
 
 import woodpecker as wp
-from woodpecker.bench.first_message import VALUE, with_confluent_kafka
 from woodpecker.testing.kafka import KafkaBroker, KafkaRecord
 
 WAIT_S = 60

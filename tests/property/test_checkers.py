@@ -9,9 +9,8 @@ from itertools import permutations, product
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-
-from woodpecker.testing.checkers import Final, check
-from woodpecker.testing.history import Call, History, Item, Operation, Return
+from tests.kit.history.checkers import Final, check
+from tests.kit.history.events import Call, History, Item, Operation, Return
 
 OPENED = Operation(
     call=Call(process="w", number=0, kind="open", at_ns=0),

@@ -11,6 +11,7 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
+from tests.kit.sim.disk import SimDisk
 from tests.seeds import seeds
 from tests.unit.log.journal.node_kit import Writer, open_node, send, verdict
 
@@ -19,7 +20,6 @@ from woodpecker.log.journal.disk import UNIT_BYTES
 from woodpecker.log.journal.node import Node
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.replica import ReplicaVerdict
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, run
 
 REFUSALS = (

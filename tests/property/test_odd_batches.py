@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch
-from benchmarks.odd_batches.batches import CODECS, batch_of, compressed, record, sealed, varint
-from benchmarks.odd_batches.readers import COMPLETE, READERS, finish
 from tests.seeds import seeds
+from tests.unit.kafka.batch_kit import CODECS, batch_of, compressed, record, sealed, varint
+from tests.unit.kafka.reader_kit import COMPLETE, READERS, finish
 from tests.unit.kafka.service_kit import a_service
 
 from woodpecker.testing.virtual import on_virtual_time

@@ -16,6 +16,7 @@ from dataclasses import replace
 
 import pytest
 from tests.kit.faulty import FaultySegments
+from tests.kit.sim.network import Conditions
 from tests.property.test_writer_chaos import Story
 from tests.seeds import seeds
 from tests.unit.log.segments.quorum_kit import FakeCluster, FakeNode
@@ -27,7 +28,6 @@ from woodpecker.log.rpc.base import Responder
 from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.segments.quorum.store import QuorumSegments
 from woodpecker.log.upkeep.sealing import write_sealed
-from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

@@ -12,13 +12,14 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from unittest.mock import patch
 
+from tests.kit.sim.stores import run_on_stores
+
 import woodpecker as wp
 from woodpecker.log.rules import disk_space
 from woodpecker.log.rules.disk_space import DiskSpace
 from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.testing.sim.loop import Process
-from woodpecker.testing.sim.stores import run_on_stores
 
 SCALE = 128
 MB = 1_000_000 // SCALE

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.kit.sim.fleet import Fleet
 from tests.older_stores import use_older_marker
 
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -14,7 +15,6 @@ from woodpecker.log.formats import notes
 from woodpecker.log.integrity.notes import write_note
 from woodpecker.log.integrity.noting import note_store
 from woodpecker.log.rules.staleness import StaleMetadata
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import World

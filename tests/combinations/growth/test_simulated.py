@@ -15,17 +15,17 @@ from tests.combinations.growth.load import PACE_S, PARTITIONS, PAYMENTS, SETTING
 from tests.combinations.stateful.cluster import without_threads_and_sockets
 from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
 from tests.faults.split_steps import STEPS, after_each_step
+from tests.kit.sim.disk import SimDisk
+from tests.kit.sim.fleet import ROOMY_BYTES, Fleet, SimNode
 from tests.kit.stream_sim.town import TownMachine
 from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming import split_kit
 from tests.unit.tools.backup.kit import back_up
 
 from woodpecker.log.rules.ids import Kind
-from woodpecker.testing.sim.fleet import ROOMY_BYTES, Fleet, SimNode
 from woodpecker.testing.sim.loop import current, simulated_loop
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.tools import backup
 
 CASES = list(product(("object", "quorum"), STEPS, ("one", "all")))

@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 import msgspec
 from tests.kit.kafka_sim.ailments import ailing
+from tests.kit.sim.fleet import Fleet
 from tests.kit.stream_sim import brokers
 from tests.kit.stream_sim.plan import Plan
 from tests.kit.stream_sim.town import Town, serve
@@ -29,7 +30,6 @@ from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.tools import backup

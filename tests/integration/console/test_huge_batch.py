@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 from benchmarks.memory.loads import connect
-from benchmarks.odd_batches.batches import dense
 from tests.integration.console.console_kit import api
 from tests.integration.streaming_kit import up
+from tests.unit.kafka.batch_kit import dense
 from tests.unit.kafka.service_kit import produce_request
 
 import woodpecker as wp

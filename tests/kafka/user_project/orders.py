@@ -6,8 +6,7 @@ import threading
 from contextlib import suppress
 
 import pytest
-
-from woodpecker.bench.first_message import CLIENTS, VALUE
+from tests.kafka.first_message import CLIENTS, VALUE
 
 TESTS = int(os.environ["TESTS"])
 

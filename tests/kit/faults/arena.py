@@ -17,14 +17,14 @@ from tests.kit.faults.leftovers import leftovers
 from tests.kit.faults.mutants import MUTANTS
 from tests.kit.faults.places import RunStore
 from tests.kit.faults.workers import Worker, Workers
+from tests.kit.history.checkers import Final, check
+from tests.kit.history.events import Event, History, collect, decode_file
+from tests.kit.history.payloads import item_of
 from tests.kit.rig.report import Report
 
 import woodpecker as wp
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.ids import State
-from woodpecker.testing.checkers import Final, check
-from woodpecker.testing.history import Event, History, collect, decode_file
-from woodpecker.testing.payloads import item_of
 
 LOG = "kill"
 LOG_OPTIONS = {"segment_max_bytes": 256 << 10, "segment_max_blocks": 40, "segment_max_age_s": 2}

@@ -12,9 +12,9 @@ from pathlib import Path
 from tests.kit.faults.arena import Arena, arena
 from tests.kit.faults.places import RunStore
 from tests.kit.faults.workers import Worker
+from tests.kit.history.checkers import check_after
 from tests.kit.rig.report import Report
 
-from woodpecker.testing.checkers import check_after
 from woodpecker.testing.servers.process import wait_until_stopped
 
 SLEEPS_AFTER_S = (0.005, 0.4)

@@ -10,11 +10,11 @@ from typing import Any
 
 from tests.kit.faults.job import Job
 from tests.kit.faults.recorder import Recorder
+from tests.kit.history.payloads import item_of
 
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.cursor import Cursor
 from woodpecker.log.handle import Log
-from woodpecker.testing.payloads import item_of
 
 COMMIT_S = 0.05
 RETRY_S = 0.1

@@ -9,9 +9,9 @@ import os
 import time
 from pathlib import Path
 
-from woodpecker.testing import recorder
-from woodpecker.testing.history import Event, encode
-from woodpecker.testing.recorder import outcome_of
+from tests.kit.history import recorder
+from tests.kit.history.events import Event, encode
+from tests.kit.history.recorder import outcome_of
 
 __all__ = ["Recorder", "outcome_of"]
 

@@ -11,6 +11,8 @@ from typing import Any
 
 from tests.kit.faults.job import Job
 from tests.kit.faults.recorder import Recorder
+from tests.kit.history.events import Item
+from tests.kit.history.payloads import Made, make
 
 from woodpecker.errors import (
     Conflict,
@@ -22,8 +24,6 @@ from woodpecker.errors import (
 )
 from woodpecker.log.handle import Log
 from woodpecker.log.write.writer import LogWriter
-from woodpecker.testing.history import Item
-from woodpecker.testing.payloads import Made, make
 
 RETRY_S = 0.05
 

@@ -24,6 +24,7 @@ from tests.kit.kafka_sim.writers import (
     SteadyWriter,
     TransactionalWriter,
 )
+from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.node_nemesis import NodeNemesis
 from tests.kit.sim.result import Result
 from tests.kit.stream_sim.course import REST_S, Course, run_course
@@ -34,7 +35,6 @@ from tests.kit.stream_sim.town import Town
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.testing.sim.world import Machine
 

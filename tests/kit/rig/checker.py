@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise, starmap
 
+from tests.kit.history.violation import Violation
 from tests.kit.rig.history import DOOMED, TOMBSTONE, Got, Record, Rows, Sent
 from tests.kit.rig.plan import COPIES, EXPIRING, JOBS, ORDERS, QUEUE, STATE, Plan
-
-from woodpecker.testing.violation import Violation
 
 # A sound job may have bad luck with each of its workers, but that must stay rare.
 MOST_UNLUCKY, MOST_UNLUCKY_SHARE = 20, 0.02

@@ -15,6 +15,7 @@ from dataclasses import asdict, replace
 from typing import Any, Self
 
 import msgspec
+from tests.kit.history.violation import Violation
 from tests.kit.rig import checker
 from tests.kit.rig.checker import Contents, Partitions
 from tests.kit.rig.history import History
@@ -38,7 +39,6 @@ from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.policy import Compaction
 from woodpecker.testing.servers.process import ServerProcess
-from woodpecker.testing.violation import Violation
 
 KILLED = (-signal.SIGKILL, 128 + signal.SIGKILL)
 MAX_DELIVERIES = 5

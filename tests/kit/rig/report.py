@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from woodpecker.testing.violation import Violation
+from tests.kit.history.violation import Violation
 
 HOPELESS = 20
 

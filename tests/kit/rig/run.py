@@ -13,11 +13,11 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
+from tests.kit.history.violation import Violation
 from tests.kit.rig.plan import PATIENCE_S, Plan
 from tests.kit.rig.report import Report, say
 
 from woodpecker.testing.servers.process import Host
-from woodpecker.testing.violation import Violation
 
 TIED = Host(is_tied=True)
 POLL_S, LAST_CHECK_S = 0.2, 30

@@ -7,6 +7,9 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from tests.kit.faults.leftovers import leftovers
+from tests.kit.history.checkers import Final, check, check_after
+from tests.kit.history.events import Began, Seen, collect
+from tests.kit.history.payloads import item_of
 from tests.kit.sim.stage import LogState, Stage
 from tests.kit.sim.writers import WriterRole
 
@@ -21,9 +24,6 @@ from woodpecker.errors import (
 from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.ids import State
-from woodpecker.testing.checkers import Final, check, check_after
-from woodpecker.testing.history import Began, Seen, collect
-from woodpecker.testing.payloads import item_of
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
+from tests.kit.sim.fleet import Fleet, SimNode
+from tests.kit.sim.network import Conditions
 from tests.kit.sim.plan import DOWN_S
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata.node_records import NodeRecords
-from woodpecker.testing.sim.fleet import Fleet, SimNode
-from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import World
 

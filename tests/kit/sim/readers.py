@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from tests.kit.history.payloads import item_of
 from tests.kit.sim.stage import Role, as_is
 
 from woodpecker.errors import (
@@ -20,7 +21,6 @@ from woodpecker.errors import (
 from woodpecker.log.client import Client
 from woodpecker.log.cursor import Cursor
 from woodpecker.log.handle import Log
-from woodpecker.testing.payloads import item_of
 
 T = TypeVar("T")
 LOOK_BATCHES = 5

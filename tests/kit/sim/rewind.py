@@ -13,6 +13,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 
 from tests.kit.sim import limits
+from tests.kit.sim.fleet import Fleet
+from tests.kit.sim.witness import Witness
 
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.log.client import Client
@@ -20,10 +22,8 @@ from woodpecker.log.formats import keys
 from woodpecker.log.integrity.staleness import RECENT_MS
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.write.writer import LogWriter
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Fault, Weather
-from woodpecker.testing.sim.witness import Witness
 from woodpecker.testing.sim.world import World
 from woodpecker.tools.repair.store import apply_repair, plan_repair
 

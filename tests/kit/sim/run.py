@@ -11,8 +11,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from tests.kit.sim import limits
+from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.judge import Judge
 from tests.kit.sim.nemesis import AMBUSHED, JUMP_US, Nemesis
+from tests.kit.sim.network import Conditions
 from tests.kit.sim.node_nemesis import NodeNemesis
 from tests.kit.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
 from tests.kit.sim.readers import CarerRole, FollowerRole
@@ -21,9 +23,7 @@ from tests.kit.sim.stage import Role, Stage
 from tests.kit.sim.writers import WriterRole
 
 from woodpecker.log.rules.ids import Kind
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import SimLoop, run_after, simulated_loop
-from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import Machine, World

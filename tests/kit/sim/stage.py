@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, TypeVar
 
+from tests.kit.history.payloads import Made, make
+from tests.kit.history.recorder import Recorder
 from tests.kit.sim.plan import Plan
 
 from woodpecker.errors import (
@@ -25,8 +27,6 @@ from woodpecker.errors import (
 )
 from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
-from woodpecker.testing.payloads import Made, make
-from woodpecker.testing.recorder import Recorder
 from woodpecker.testing.sim.weather import Fault
 from woodpecker.testing.sim.world import Machine, World
 

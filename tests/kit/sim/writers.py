@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 
 from tests.kit.faults.writer import held
+from tests.kit.history.events import Item
+from tests.kit.history.payloads import Made
+from tests.kit.history.recorder import outcome_of
 from tests.kit.sim.stage import Batch, Role, as_is
 
 from woodpecker.errors import Overloaded, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
 from woodpecker.log.write.writer import LogWriter
-from woodpecker.testing.history import Item
-from woodpecker.testing.payloads import Made
-from woodpecker.testing.recorder import outcome_of
 
 PRODUCER = "p"
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import cached_property
 
+from tests.kit.sim.witness import Witness
+
 from woodpecker.log.formats import endmark, keys
 from woodpecker.log.formats.block import parse_header
 from woodpecker.log.formats.records import Cursor, decode_cursor
@@ -14,7 +16,6 @@ from woodpecker.streaming.codec.records import BROADCASTS, CHECKPOINTS
 from woodpecker.streaming.core.channels.broadcasts import orders_of
 from woodpecker.streaming.core.records import BroadcastRecord, BroadcastState, CheckpointsRecord
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
-from woodpecker.testing.sim.witness import Witness
 
 
 class StreamWitness(Witness):

@@ -7,6 +7,7 @@ import asyncio
 import msgspec
 import pytest
 from tests.kit.conformance.transport import Node
+from tests.kit.sim.network import MemoryNetwork
 
 from woodpecker.app.store.proof import ProvenTransport
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -16,7 +17,6 @@ from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.log.metadata.proofs import ProofDesk, is_same_store
 from woodpecker.log.rules.membership import NodeRecord
 from woodpecker.log.rules.proofs import KEPT_TOKENS, Proof, Tokens
-from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 ADDRESS = "n1:7100"

@@ -13,8 +13,9 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
-from benchmarks.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
-from benchmarks.odd_batches.readers import (
+from tests.tiers import first_in_ci
+from tests.unit.kafka.batch_kit import ZSTD, batch_of, dense, record, with_many_headers
+from tests.unit.kafka.reader_kit import (
     COMPLETE,
     READERS,
     consumer,
@@ -23,7 +24,6 @@ from benchmarks.odd_batches.readers import (
     plant,
     rows_for_sink,
 )
-from tests.tiers import first_in_ci
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 

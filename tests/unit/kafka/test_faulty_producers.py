@@ -8,8 +8,8 @@ from collections import Counter
 from random import Random
 
 import pytest
-from benchmarks.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
-from benchmarks.odd_batches.readers import COMPLETE, READERS, finish, plant
+from tests.unit.kafka.batch_kit import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
+from tests.unit.kafka.reader_kit import COMPLETE, READERS, finish, plant
 from tests.unit.kafka.service_kit import a_service, produce_request
 
 from woodpecker.errors import Corrupt

@@ -5,12 +5,12 @@ import random
 from contextlib import suppress
 
 import pytest
+from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.rewind import _Historian
 
 import woodpecker as wp
 from woodpecker.log.formats import keys
 from woodpecker.log.rules.staleness import StaleMetadata
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.testing.sim.world import World

@@ -5,6 +5,7 @@ import random
 
 import pytest
 from tests.kit.faulty import Fault
+from tests.kit.sim.fleet import Fleet
 from tests.unit.log.test_quorum_rolls import LOG, NAME, a_site
 
 import woodpecker as wp
@@ -12,7 +13,6 @@ from woodpecker.log.formats import keys
 from woodpecker.log.handle import Log
 from woodpecker.log.integrity.staleness import RECENT_MS
 from woodpecker.log.write.segment_chain import SegmentChain
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import World

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.kit.loads.freeing import CASES, delay_s, seconds_until_freed
+from tests.kit.sim.stores import run_on_stores
 
-from woodpecker.bench.freeing import CASES, delay_s, seconds_until_freed
 from woodpecker.log.formats import keys
 from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.testing.sim.stores import run_on_stores
 
 SLOW = pytest.mark.slow
 # Each mode and each case occurs once in the fast tier.

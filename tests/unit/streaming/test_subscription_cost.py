@@ -7,10 +7,10 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
+from tests.kit.loads.subscribers import SubscribedLoad, subscribed_cost
 
 from woodpecker.bench.distant.members import three_members
 from woodpecker.bench.distant.model import ModelBucket, run_model
-from woodpecker.bench.distant.subscribers import SubscribedLoad, subscribed_cost
 from woodpecker.streaming.settings import DEFAULTS
 
 

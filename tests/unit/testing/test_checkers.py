@@ -6,9 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 import pytest
-
-from woodpecker.testing.checkers import Final, check, check_after
-from woodpecker.testing.history import (
+from tests.kit.history.checkers import Final, check, check_after
+from tests.kit.history.events import (
     Began,
     Call,
     Ended,

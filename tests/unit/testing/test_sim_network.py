@@ -7,10 +7,10 @@ import contextvars
 
 import pytest
 from tests.kit.conformance.transport import TARGET, Node, agree, append
+from tests.kit.sim.network import Conditions, MemoryNetwork
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.log.formats.messages import Append, Appended, Done, Ping, Tell
-from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 LONG_MS = 3_600_000

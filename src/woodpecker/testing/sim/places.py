@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from tests.kit.sim.network import MemoryNetwork
+from tests.kit.sim.wire import TracedTransport
+
 from woodpecker.app.store.marker import check_store
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest
@@ -16,9 +19,7 @@ from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.segments.quorum.store import QuorumSegments
 from woodpecker.log.storage.base import ObjectStore
 from woodpecker.observability.base import Observer
-from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.sim.trace import Trace
-from woodpecker.testing.sim.wire import TracedTransport
 
 
 class Places:

@@ -9,6 +9,12 @@ from collections.abc import Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from tests.kit.history.checkers import Violation
+from tests.kit.history.events import Event
+from tests.kit.history.recorder import Recorder
+from tests.kit.sim.network import MemoryNetwork
+from tests.kit.sim.witness import Witness
+
 from woodpecker.log.client import Client
 from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.log.rules.ids import Kind
@@ -17,19 +23,14 @@ from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter as Count
 from woodpecker.observability.names import Event as Happening
 from woodpecker.observability.names import Span
-from woodpecker.testing.checkers import Violation
-from woodpecker.testing.history import Event
-from woodpecker.testing.recorder import Recorder
 from woodpecker.testing.sim.gateway import Gateway
 from woodpecker.testing.sim.line import Line, Server
 from woodpecker.testing.sim.loop import Process, SimLoop
-from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.sim.objects import SimObjectStore
 from woodpecker.testing.sim.places import Places
 from woodpecker.testing.sim.records import SimMetadata
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault, Weather
-from woodpecker.testing.sim.witness import Witness
 from woodpecker.testing.virtual import START_US
 
 COUNTED = {

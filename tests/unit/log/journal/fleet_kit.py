@@ -11,6 +11,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 
 from tests.kit.faulty import Faults, FaultyMetadata, FaultyObjectStore
+from tests.kit.sim.disk import SimDisk
+from tests.kit.sim.network import MemoryNetwork
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.log.environment import Environment
@@ -33,8 +35,6 @@ from woodpecker.log.storage.base import ObjectStore
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.base import SILENT
-from woodpecker.testing.sim.network import MemoryNetwork
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime
 
 FILE_BYTES = 1 << 20

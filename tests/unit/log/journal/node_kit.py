@@ -7,6 +7,8 @@ import random
 from dataclasses import dataclass, field
 from typing import Any
 
+from tests.kit.sim.disk import SimDisk
+
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.log.formats.block import Block
 from woodpecker.log.formats.header import seal_header
@@ -29,7 +31,6 @@ from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.node_disk import SyncedRecord
 from woodpecker.log.rules.replica import ReplicaVerdict, Target
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime
 
 FILE_BYTES = 1 << 20

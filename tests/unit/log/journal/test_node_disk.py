@@ -7,6 +7,7 @@ import random
 from copy import deepcopy
 
 import pytest
+from tests.kit.sim.disk import SimDisk
 from tests.unit.log.journal.node_kit import (
     LOG,
     NAME,
@@ -31,7 +32,6 @@ from woodpecker.log.formats.messages import (
 )
 from woodpecker.log.journal.node import Node
 from woodpecker.log.rules.replica import ReplicaVerdict
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- starts ---

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from tests.kit.sim.disk import SimDisk
 from tests.seeds import seeds
 from tests.unit.log.journal.node_kit import FILE_BYTES, LOG, Writer
 
@@ -24,7 +25,6 @@ from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.rules.node_disk import NO_JOURNAL, DiskState, new_disk, started
 from woodpecker.log.rules.replica import Replica
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- block index ---

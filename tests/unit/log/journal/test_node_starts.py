@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import random
 
+from tests.kit.sim.disk import SimDisk
 from tests.unit.log.journal.node_kit import FILE_BYTES, Writer, open_node
 
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

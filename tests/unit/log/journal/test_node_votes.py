@@ -7,13 +7,13 @@ import random
 from typing import Any
 
 import pytest
+from tests.kit.sim.disk import SimDisk
 from tests.unit.log.journal.node_kit import EPOCH, NAME, Lab, Writer, open_node, send
 
 from woodpecker.errors import Unavailable
 from woodpecker.log.formats.journal import Kind
 from woodpecker.log.formats.messages import Fence, Repair, Voted
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

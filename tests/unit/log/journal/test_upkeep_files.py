@@ -6,11 +6,11 @@ import asyncio
 import random
 
 import pytest
+from tests.kit.sim.disk import SimDisk
 from tests.unit.log.journal.node_kit import FILE_BYTES, Writer, open_node
 
 from woodpecker.log.formats.messages import RefusedReply
 from woodpecker.log.journal.node import Node
-from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
 from msgspec import json, structs
+from tests.kit.sim.network import Conditions, MemoryNetwork, MemoryServer
 
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import Unavailable
@@ -54,7 +55,6 @@ from woodpecker.log.rules.replica import (
     Tip,
 )
 from woodpecker.log.segments.quorum.store import QuorumSegments
-from woodpecker.testing.sim.network import Conditions, MemoryNetwork, MemoryServer
 from woodpecker.testing.virtual import VirtualRuntime
 
 Key = tuple[str, int]

@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from tests.kit.sim.stores import run_on_stores
 from tests.unit.streaming.node.test_archive_joining import (
     SMALL,
     check,
@@ -22,7 +23,6 @@ from woodpecker.streaming import Standalone, standalone
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.merging import apart_by_size
 from woodpecker.streaming.settings import DEFAULTS
-from woodpecker.testing.sim.stores import run_on_stores
 from woodpecker.testing.virtual import on_virtual_time
 
 

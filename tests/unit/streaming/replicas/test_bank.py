@@ -10,6 +10,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
+from tests.kit.sim.fleet import Fleet
 from tests.seeds import seeds
 from tests.unit.streaming.replicas.kit import Bank
 from tests.unit.streaming.split_kit import run_cluster
@@ -19,7 +20,6 @@ from tests.unit.tools.backup.test_parts import bring_back
 import woodpecker as wp
 from woodpecker.app.replica_checks import verify_replicas
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.testing.sim.fleet import Fleet
 
 UNKNOWN = (wp.Unavailable, wp.OutcomeUnknown, wp.Aborted, wp.Fenced)
 

@@ -6,9 +6,10 @@ import random
 import zlib
 from dataclasses import dataclass
 
+from tests.kit.history.events import Item
+
 from woodpecker.log.entry import Entry
 from woodpecker.log.formats.columns import Headers
-from woodpecker.testing.history import Item
 
 BIG_BYTES = 5 << 20
 _FILLER = random.Random(0).randbytes(BIG_BYTES + 4096)

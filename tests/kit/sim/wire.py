@@ -7,13 +7,14 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from tests.kit.sim.node_witness import NodeWitness
+
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.messages import Message, Reply, Request, Welcome
 from woodpecker.log.rpc.base import Answer, Handler, Link, Responder, ResponseCallback, Transport
 from woodpecker.log.rpc.calls import waiting
 from woodpecker.testing.sim.loop import Process
-from woodpecker.testing.sim.node_witness import NodeWitness
 from woodpecker.testing.sim.trace import Trace
 
 TOLD = ("number", "first", "seq", "limit", "end", "lac", "epoch", "tip", "complete", "sizes",

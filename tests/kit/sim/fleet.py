@@ -12,6 +12,9 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
+from tests.kit.sim.disk import SimDisk
+from tests.kit.sim.wire import WatchedHandler
+
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.log.formats.journal import RECORD_BYTES
@@ -23,9 +26,7 @@ from woodpecker.log.metadata.node_session import NodeSession
 from woodpecker.log.rules.manifest import Segment
 from woodpecker.log.rules.membership import Load
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.wire import WatchedHandler
 from woodpecker.testing.sim.world import Machine, World
-from woodpecker.testing.sim_disk import SimDisk
 
 FILE_BYTES = 4 << 20
 ROOMY_BYTES = 256 << 20

@@ -118,7 +118,7 @@ def _speed(step: dict[str, float]) -> dict[str, float]:
 
 
 async def _step(step: str, source: str, target: str) -> dict[str, float]:
-    argv = [sys.executable, "-m", "woodpecker.bench.backup_steps", step]
+    argv = [sys.executable, "-m", "benchmarks.backup.steps", step]
     # Variables, because the URLs may contain keys.
     async with running(argv, env={"BENCH_SOURCE": source, "BENCH_TARGET": target}) as process:
         output, _ = await process.communicate()

@@ -7,13 +7,14 @@ from collections.abc import Callable, Coroutine
 from itertools import count
 from typing import Any, TypeVar
 
+from tests.kit.sim.fleet import Fleet
+
 from woodpecker.log.client import Client
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.segments.base import SegmentStore
 from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT
-from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.places import Places
 from woodpecker.testing.sim.weather import Weather

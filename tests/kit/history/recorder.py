@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any
 
+from tests.kit.history.events import Began, Call, Ended, Event, Item, Note, Outcome, Return, Seen
+
 from woodpecker.errors import Conflict, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
-from woodpecker.testing.history import Began, Call, Ended, Event, Item, Note, Outcome, Return, Seen
 
 REFUSALS = ("conflict", "invalid_request", "closed", "not_found", "out_of_range", "log_ended")
 

@@ -27,9 +27,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from woodpecker.testing.check_handles import check_handles
-from woodpecker.testing.history import History, Item, Operation, View
-from woodpecker.testing.violation import SHOWN, Violation, broken, shortened
+from tests.kit.history.check_handles import check_handles
+from tests.kit.history.events import History, Item, Operation, View
+from tests.kit.history.violation import SHOWN, Violation, broken, shortened
 
 __all__ = ["Final", "Violation", "check", "check_after"]
 

@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from tests.kit.history.events import Began, Event, Seen
+from tests.kit.history.payloads import item_of
+from tests.kit.sim.node_witness import NodeWitness
+
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.formats import endmark, keys, records
@@ -14,9 +18,6 @@ from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.rules.manifest import End, Manifest, Segment
 from woodpecker.log.rules.transitions import check
 from woodpecker.log.storage.memory import MemoryBucket
-from woodpecker.testing.history import Began, Event, Seen
-from woodpecker.testing.payloads import item_of
-from woodpecker.testing.sim.node_witness import NodeWitness
 
 GRAVE_MS = 30 * 86_400_000
 AFTER_NS = 1 << 62  # the archive is read when the run is over

@@ -8,10 +8,11 @@ import os
 import sys
 from collections.abc import AsyncIterator
 
+from benchmarks.backup.__main__ import SMALL
+
 from woodpecker.app.client import connect, open_objects
 from woodpecker.base.host.machine import now, peak_rss_mb
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.bench.backup import SMALL
 from woodpecker.errors import Corrupt
 from woodpecker.log.export.export import ExportReport
 from woodpecker.log.storage.base import Buffer, ObjectInfo

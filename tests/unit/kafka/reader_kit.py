@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from functools import partial
 
-from benchmarks.odd_batches.batches import batch_of, record
+from tests.unit.kafka.batch_kit import batch_of, record
 from tests.unit.kafka.service_kit import a_service
 from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, said
 

@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from tests.kit.sim.stores import Stores, run_on_stores
+
 from woodpecker.errors import Unavailable
 from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.standalone import Standalone
-from woodpecker.testing.sim.stores import Stores, run_on_stores
 
 MESSAGES = 400
 KEPT_EVERY = 20  # one message in so many goes to the channel that keeps everything

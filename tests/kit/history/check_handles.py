@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from woodpecker.testing.history import History, Operation
-from woodpecker.testing.violation import Violation, broken
+from tests.kit.history.events import History, Operation
+from tests.kit.history.violation import Violation, broken
 
 
 def check_handles(

@@ -1,0 +1,1 @@
+"""Loads on virtual time, with which tests check rates, waits and the cost of requests."""
