@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import resource
 import sys
@@ -13,9 +14,7 @@ from tempfile import TemporaryDirectory
 
 from woodpecker.base.host.children import WOODPECKER
 from woodpecker.base.host.machine import cpu_seconds_of
-from woodpecker.bench.append import Say
-from woodpecker.bench.goals.table import Found, Goal
-from woodpecker.bench.pairs import Plan
+from woodpecker.bench.goals.table import HEAD, Found, Goal
 from woodpecker.bench.processes import (
     HOST,
     child_environment,
@@ -23,6 +22,7 @@ from woodpecker.bench.processes import (
     killed_at_the_end,
     serving,
 )
+from woodpecker.bench.stopping import run_benchmark
 from woodpecker.errors import Unavailable
 
 UP = Goal("`woodpecker up` until its first channel exists, CPU time", None, " ms")
@@ -30,18 +30,16 @@ HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")
 BY_STORE = Goal("`woodpecker channel list` with `--store`, CPU time", 800, " ms")
 BY_ADDRESS = Goal("`woodpecker channel list` with the service's address, CPU time", 800, " ms")
 
-RUNS_PER_PAIR = 3
+RUNS = 9
 
 
-async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
+async def measure(base: str, runs: int) -> list[Found]:
     """Run each command several times against one service, beside an empty Python program."""
-    runs = RUNS_PER_PAIR * plan.pairs
-    say("starting a first server, which compiles the bytecode")
+    # The first server compiles the bytecode.
     async with _server(base):
         pass
     async with _server(base) as (pid, store, address):
         started = Found(goal=UP, value=1000 * cpu_seconds_of(pid))
-        say("starting commands")
         empty = await _median_ms([sys.executable, "-c", ""], {}, runs)
         commands = [
             Found(
@@ -99,3 +97,16 @@ def _children_s() -> float:
     """Return the CPU time of all children that have ended, which leaves the service out."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.start", description=__doc__)
+    parser.add_argument("--runs", type=int, default=RUNS, help="of each command")
+    runs = parser.parse_args().runs
+    with TemporaryDirectory() as base:
+        rows = run_benchmark(measure(base, runs))
+    print(*HEAD, *(row.line() for row in rows), sep="\n")
+
+
+if __name__ == "__main__":
+    main()

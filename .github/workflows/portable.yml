@@ -34,7 +34,7 @@ jobs:
           python-version: ${{ matrix.python }}
       - name: Install Woodpecker and an S3 server
         run: |
-          pip install -c constraints-dev.txt -e '.[arrow,grpc,kafka,testing]' confluent-kafka
+          pip install -c constraints-dev.txt -e '.[arrow,grpc,kafka,testing]' confluent-kafka hypothesis psutil pytest-asyncio pytest-timeout
           pipx install 'moto[server]>=5.2,<6'
 
       - if: runner.os == 'Windows'

@@ -1,10 +1,11 @@
-"""``bench backup``: a full and an incremental backup and two restores, beside a plain copy.
+"""Measures a full and an incremental backup and two restores, beside a plain copy.
 
-Each of them runs in a process of its own (``backup_steps.py``), which reports its peak memory.
+Each of them runs in a process of its own (``steps.py``), which reports its peak memory.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import sys
@@ -12,12 +13,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from woodpecker.app.client import connect
+from woodpecker.base.host.machine import load_average
 from woodpecker.bench.append import Say
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import running
-from woodpecker.bench.report import Row
-from woodpecker.bench.target import Target, make_target
-from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
+from woodpecker.bench.report import Report, Row, lines, to_json
+from woodpecker.bench.stopping import run_benchmark
+from woodpecker.bench.target import Target, make_target, open_target
+from woodpecker.cli.dev.bench_run import say
+from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.log.client import Client
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.client import StreamingClient
@@ -45,10 +49,6 @@ Fill = Callable[[Client, int], Awaitable[None]]
 
 async def run(target: Target, volume_bytes: int, say: Say) -> list[Row]:
     """Measure plain logs and channels, each at a tenth of the volume and at all of it."""
-    if target.storage is not None or target.nodes is not None:
-        raise InvalidRequest(
-            "bench backup needs a directory or a bucket that holds its own metadata"
-        )
     rows = []
     for volume in (volume_bytes // 10, volume_bytes):
         for kind, fill in (("logs", _fill_logs), ("channels", _fill_channels)):
@@ -179,3 +179,21 @@ async def _until_quiet(client: Client) -> None:
             return
         await env.runtime.sleep_ms(1000)
     raise Unavailable(f"the background work has not settled in {SETTLE_S} s")
+
+
+async def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.backup", description=__doc__)
+    parser.add_argument("store", help="a directory, or a bucket that can hold metadata")
+    parser.add_argument("--megabytes", type=int, default=2000, help="the size of the store")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of text")
+    given, load = parser.parse_args(), load_average()
+    async with open_target(given.store) as target:
+        rows = await run(target, given.megabytes * 1_000_000, say)
+    report = Report(
+        command="backup", store=target.settings.public_url, rows=rows, load_average=load
+    )
+    print(to_json(report) if given.json else "\n".join(lines(report)))
+
+
+if __name__ == "__main__":
+    run_benchmark(main())

@@ -1,4 +1,4 @@
-"""The processes of ``bench backup``. Each does one step, and prints its figures as JSON."""
+"""The processes of the benchmark of backups. Each does one step, and prints its figures as JSON."""
 
 from __future__ import annotations
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from graphlib import CycleError, TopologicalSorter
@@ -68,10 +69,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection", "msgspec"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},
     "woodpecker.server": {"msgspec", "prometheus_client"},
-    "woodpecker.testing": {
-        "pytest", "pytest_asyncio", "hypothesis", "aiohttp", "yarl", "multidict", "psutil",
-        "cryptography", "obstore", "confluent_kafka", "msgspec",
-    },
+    "woodpecker.testing": {"pytest", "aiohttp", "msgspec"},
 }  # fmt: skip
 
 ADAPTERS = {
@@ -159,18 +157,26 @@ def test_adapters_do_not_import_each_other() -> None:
     assert not wrong
 
 
+def test_the_package_needs_nothing_that_only_a_clone_has() -> None:
+    """Child processes name their module in a string, which is no import."""
+    named = re.compile(r"""["'](tests|benchmarks)\.\w""")
+    assert not [
+        module.name
+        for module in modules()
+        if {name.partition(".")[0] for name in module.imports()} & {"tests", "benchmarks"}
+        or named.search(module.text)
+    ]
+
+
 def test_only_benchmarks_and_the_test_broker_import_the_tools_for_tests() -> None:
     allowed = (
         "woodpecker.testing",
         "woodpecker.cli.dev.kafka",
         "woodpecker.bench.servers",
         "woodpecker.bench.company",
-        "benchmarks.backup.__main__",
         "woodpecker.bench.distant.kafka",
         "woodpecker.bench.distant.members",
         "woodpecker.bench.distant.model",
-        "tests.kit.loads.freeing",
-        "woodpecker.bench.goals.fixture",
     )
     assert not [
         module.name

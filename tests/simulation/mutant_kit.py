@@ -11,9 +11,8 @@ from tests.kit.queue_sim import plan as queue_plan
 from tests.kit.sim import campaign, plan
 from tests.kit.sim.mutants import all_mutants
 from tests.kit.sim.result import Result
+from tests.kit.sim.world import World
 from tests.kit.stream_sim import plan as stream_plan
-
-from woodpecker.testing.sim.world import World
 
 # What must come together for these is too rare. Each has the name of a mutant that a model finds.
 BY_MODEL_ONLY = {

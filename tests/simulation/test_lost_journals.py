@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 from tests.kit.sim.fleet import Fleet
+from tests.kit.sim.world import World
 from tests.older_stores import use_older_marker
 
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -17,7 +18,6 @@ from woodpecker.log.integrity.noting import note_store
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import World
 from woodpecker.tools.repair import log_holds
 from woodpecker.tools.repair.store import apply_repair, plan_repair
 

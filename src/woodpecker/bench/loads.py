@@ -11,8 +11,10 @@ from woodpecker.base.host.machine import cpu_seconds, now
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.payloads import Payloads
 from woodpecker.errors import Overloaded
+from woodpecker.log.handle import Log
 from woodpecker.log.write.writer import LogWriter
 
+SEALING_TIMEOUT_S = 600
 BATCH_BYTES = 1 << 20
 BATCH_ENTRIES = 10_000
 BATCHES_AT_ONCE = 8
@@ -167,3 +169,10 @@ def _finished(done: Slice, payloads: Payloads, cpu: float, begin: float) -> Slic
     done.seconds, done.cpu_seconds = now() - begin, cpu_seconds() - cpu
     done.bytes = done.entries * payloads.size_bytes
     return done
+
+
+async def wait_until_sealed(log: Log, *, open_count: int = 0) -> None:
+    """Wait until background work has sealed all segments but the open ones."""
+    async with asyncio.timeout(SEALING_TIMEOUT_S):
+        while (await log.describe()).unsealed_count > open_count:  # noqa: ASYNC110  polled
+            await asyncio.sleep(0.2)

@@ -16,7 +16,6 @@ from woodpecker.base.host.machine import (
     forget_peak,
     open_descriptors,
     peak_rss_mb,
-    rss_mb,
 )
 from woodpecker.bench.processes import HOST, end, free_port, serving
 from woodpecker.errors import Unavailable
@@ -61,10 +60,6 @@ class Nodes:
     def peak_rss_mb(self) -> float:
         """Of the largest node."""
         return max(peak_rss_mb(process.pid) for process in self.processes)
-
-    def rss_mb(self) -> float:
-        """Of the largest node, now."""
-        return max(rss_mb(process.pid) for process in self.processes)
 
     def open_descriptors(self) -> int:
         """Of the node that has most."""

@@ -16,16 +16,15 @@ from woodpecker.base.host.programs import ProgramMissing
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, limits_of, size_text
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.flood import wait_until_sealed
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures, total
 from woodpecker.bench.free_space import within_free_space
+from woodpecker.bench.loads import wait_until_sealed
 from woodpecker.bench.pairs import Measure, Plan
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.peers import kafka, pulsar
 from woodpecker.bench.peers.base import NotHere, PeerLog, PeerPlace, Starter, cache_directory
-from woodpecker.bench.peers.run import BATCH_ENTRIES, BATCHES_AT_ONCE
 from woodpecker.bench.raw_object import PUT_BYTES
 from woodpecker.bench.report import FAILED, Report, Row, heading
 from woodpecker.bench.servers import started
@@ -34,6 +33,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.log.handle import Log
 from woodpecker.log.write.writer import LogWriter
 
+BATCH_ENTRIES, BATCHES_AT_ONCE = 1024, 4
 BULK_BYTES, SINGLE_BYTES = 16 << 10, 1 << 10
 # A batch is atomic, so it is one request to a bucket. There the log gets batches of the size of the
 # plain PUTs, and both have as many bytes in flight as the systems on a disk.

@@ -1,4 +1,4 @@
-"""The limit of an object store: plain PUTs and GETs by the same SDK, settings and concurrency."""
+"""The limit of an object store: plain PUTs by the same SDK, settings and concurrency."""
 
 from __future__ import annotations
 
@@ -50,26 +50,6 @@ class RawStore:
             return len(self._small)
 
         return await repeated(one, 1, seconds)
-
-    async def reads(self, objects: Mapping[str, int]) -> Slice:
-        """Ranged GETs of 4 MiB, 8 at once, over whole objects (size by key) once."""
-        ranges = [
-            (key, start, min(start + PUT_BYTES, size))
-            for key, size in objects.items()
-            for start in range(0, size, PUT_BYTES)
-        ]
-        waiting = iter(ranges)
-
-        async def lane() -> int:
-            done = 0
-            for key, start, end in waiting:
-                data = await obstore.get_range_async(self._store, key, start=start, end=end)
-                done += len(data)
-            return done
-
-        cpu, begin = cpu_seconds(), now()
-        sizes = await asyncio.gather(*(lane() for _ in range(AT_ONCE)))
-        return Slice(bytes=sum(sizes), seconds=now() - begin, cpu_seconds=cpu_seconds() - cpu)
 
     async def _put(self, body: bytes) -> None:
         self._number += 1

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.bench.report import Row
-from woodpecker.log.rules.costs import MONTH_S, RequestPrices
+from woodpecker.log.rules.costs import RequestPrices
 from woodpecker.log.storage.cloud_stream import PART_BYTES
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter
@@ -15,7 +15,6 @@ from woodpecker.observability.names import Counter
 GIB = 1 << 30
 _PUTS = ("create", "replace", "write_stream")
 _GETS = ("get", "head")
-_PER = ("gib", "log_month")
 
 
 class Requests(Silent):
@@ -42,19 +41,13 @@ class Requests(Silent):
 
     def per_gib(self, volume_bytes: int) -> dict[str, float]:
         """Requests for each GiB of payload."""
-        return self._per("gib", volume_bytes / GIB)
-
-    def per_log_month(self, logs: int, seconds: float) -> dict[str, float]:
-        """What one log would ask for in a month, if it goes on as in these ``seconds``."""
-        return self._per("log_month", logs * seconds / MONTH_S)
-
-    def _per(self, what: str, amount: float) -> dict[str, float]:
+        amount = volume_bytes / GIB
         if not amount:
             return {}
         return {
-            f"puts_per_{what}": sum(self._by_op[op] for op in _PUTS) / amount,
-            f"gets_per_{what}": sum(self._by_op[op] for op in _GETS) / amount,
-            f"lists_per_{what}": self._by_op["list"] / amount,
+            "puts_per_gib": sum(self._by_op[op] for op in _PUTS) / amount,
+            "gets_per_gib": sum(self._by_op[op] for op in _GETS) / amount,
+            "lists_per_gib": self._by_op["list"] / amount,
         }
 
 
@@ -64,13 +57,11 @@ def priced(rows: Sequence[Row], prices: RequestPrices) -> list[Row]:
 
 
 def _dollars(figures: Mapping[str, float], prices: RequestPrices) -> dict[str, float]:
-    return {
-        f"usd_per_{what}": (
-            figures[f"puts_per_{what}"] * prices.puts
-            + figures[f"gets_per_{what}"] * prices.gets
-            + figures[f"lists_per_{what}"] * prices.lists
-        )
-        / 1e6
-        for what in _PER
-        if f"puts_per_{what}" in figures
-    }
+    if "puts_per_gib" not in figures:
+        return {}
+    millionths = (
+        figures["puts_per_gib"] * prices.puts
+        + figures["gets_per_gib"] * prices.gets
+        + figures["lists_per_gib"] * prices.lists
+    )
+    return {"usd_per_gib": millionths / 1e6}

@@ -17,6 +17,7 @@ from tests.combinations.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClie
 from tests.faults.split_steps import STEPS, after_each_step
 from tests.kit.sim.disk import SimDisk
 from tests.kit.sim.fleet import ROOMY_BYTES, Fleet, SimNode
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import TownMachine
 from tests.tiers import first_in_ci, in_ci
 from tests.unit.streaming import split_kit
@@ -25,7 +26,6 @@ from tests.unit.tools.backup.kit import back_up
 from woodpecker.log.rules.ids import Kind
 from woodpecker.testing.sim.loop import current, simulated_loop
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine
 from woodpecker.tools import backup
 
 CASES = list(product(("object", "quorum"), STEPS, ("one", "all")))

@@ -1,7 +1,7 @@
 """A command imports only what it uses, because imports take most of a short command's time.
 
 The limits leave a little room. Before you raise one, measure with
-`woodpecker bench targets --only start`.
+`python -m benchmarks.start`.
 """
 
 from __future__ import annotations

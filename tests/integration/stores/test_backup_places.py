@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import uuid
 
 import pytest
 from prometheus_client import CollectorRegistry
+from tests.processes import SRC, clean_env, output_of
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
@@ -55,9 +57,9 @@ async def test_the_metric_appears_with_the_first_backup(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_the_benchmark_finds_that_a_later_backup_sends_little(tmp_path):
-    words = ("bench", "backup", "--store", str(tmp_path), "--quick", "--json", "-")
-    rows = json.loads(Cli(None)(*words).stdout)["rows"]
+async def test_the_benchmark_finds_that_a_later_backup_sends_little(tmp_path):
+    argv = [sys.executable, "-m", "benchmarks.backup", str(tmp_path), "--megabytes=100", "--json"]
+    rows = json.loads(await output_of(argv, env=clean_env(), cwd=SRC.parent))["rows"]
     shares = [row["figures"]["sent_percent"] for row in rows if row["name"].startswith("after")]
     assert len(shares) == 4
     assert max(shares) < 5

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import Town
 
 from woodpecker.testing.sim.line import Harm, Line, Request
 from woodpecker.testing.sim.weather import Fault
-from woodpecker.testing.sim.world import Machine
 
 FLAP_S = 20.0
 KEEPALIVE_MS = 15_000  # gRPC needs this long to give up a silent connection

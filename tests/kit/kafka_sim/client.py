@@ -9,12 +9,12 @@ from typing import Any
 
 from tests.kit.kafka_sim.ledger import Ledger, Partition
 from tests.kit.kafka_sim.link import ConnectionLost, Link
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import AGAIN_S, Town
 
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.testing.sim.world import Machine
 
 GROUP, TRANSACTION = 0, 1  # the kinds of coordinators
 RETRIABLE = frozenset(

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import Town
 
 from woodpecker.kafka.connection.connection import KafkaConnection
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
-from woodpecker.testing.sim.world import Machine
 
 REQUEST_TIMEOUT_S = 4.0
 _API_OF = {api.request: api for api in APIS.values()}

@@ -27,6 +27,7 @@ from tests.kit.kafka_sim.writers import (
 from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.node_nemesis import NodeNemesis
 from tests.kit.sim.result import Result
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.course import REST_S, Course, run_course
 from tests.kit.stream_sim.deposing import ask_all_leaders
 from tests.kit.stream_sim.operators import OperatorUser
@@ -36,7 +37,6 @@ from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.sim.weather import Fault, Weather
-from woodpecker.testing.sim.world import Machine
 
 # By the first letter of a slot. The letter "o" is an operator who moves logs and drains nodes.
 USERS: dict[str, type[User]] = {

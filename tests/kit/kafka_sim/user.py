@@ -7,9 +7,8 @@ import asyncio
 from tests.kit.kafka_sim.client import SimClient
 from tests.kit.kafka_sim.ledger import Ledger, Transaction
 from tests.kit.kafka_sim.plan import KafkaPlan
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import Town
-
-from woodpecker.testing.sim.world import Machine
 
 RULE = "Kafka"
 

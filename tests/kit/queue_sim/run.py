@@ -18,13 +18,13 @@ from tests.kit.queue_sim.shares import ShareConsumer
 from tests.kit.queue_sim.witness import Witness
 from tests.kit.queue_sim.workers import NativeWorker, Worker, subscribe
 from tests.kit.sim.result import Result
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.course import run_course
 from tests.kit.stream_sim.town import AGAIN_S, Town
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core.queues import rules as queue_rules
 from woodpecker.testing.sim.weather import Fault
-from woodpecker.testing.sim.world import Machine
 
 # By the first letter of a slot. The queue's number and the worker's follow it.
 WORKERS: dict[str, type[Worker]] = {"w": NativeWorker, "j": ShareConsumer}

@@ -9,6 +9,7 @@ from tests.kit.kafka_sim.ledger import NUMBER_HEADER, Ledger, Partition, Write
 from tests.kit.kafka_sim.user import User
 from tests.kit.queue_sim.jobs import Job, Jobs
 from tests.kit.queue_sim.plan import QueuePlan, WorkPlan
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import AGAIN_S, Town
 
 from woodpecker.errors import NotFound, OutcomeUnknown, Unavailable
@@ -17,7 +18,6 @@ from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.queues.shared import SharedSubscription
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.codec.kafka_records import Record
-from woodpecker.testing.sim.world import Machine
 
 TROUBLES = {
     "nack": 6, "delay": 4, "reject": 3, "extend": 2, "late": 2, "forget": 2,

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from tests.kit.sim.disk import SimDisk
 from tests.kit.sim.wire import WatchedHandler
+from tests.kit.sim.world import Machine, World
 
 from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.log.client import Client
@@ -26,7 +27,6 @@ from woodpecker.log.metadata.node_session import NodeSession
 from woodpecker.log.rules.manifest import Segment
 from woodpecker.log.rules.membership import Load
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine, World
 
 FILE_BYTES = 4 << 20
 ROOMY_BYTES = 256 << 20

@@ -11,6 +11,7 @@ from tests.kit.history.checkers import Final, check, check_after
 from tests.kit.history.events import Began, Seen, collect
 from tests.kit.history.payloads import item_of
 from tests.kit.sim.stage import LogState, Stage
+from tests.kit.sim.world import Machine
 from tests.kit.sim.writers import WriterRole
 
 from woodpecker.errors import (
@@ -25,7 +26,6 @@ from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.ids import State
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine
 
 CATCH_UP_S = 300.0
 CLEAN_S = 900.0

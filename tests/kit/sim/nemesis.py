@@ -7,10 +7,11 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from tests.kit.sim.world import Machine, World
+
 from woodpecker.testing.sim.line import Server
 from woodpecker.testing.sim.loop import Process
 from woodpecker.testing.sim.weather import Fault
-from woodpecker.testing.sim.world import Machine, World
 
 WAYS_OF_SERVERS = (Fault.REFUSING, Fault.SILENT, Fault.MUTE)
 AMBUSHED = (  # requests at which a process is struck: the steps of the protocol

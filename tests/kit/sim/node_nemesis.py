@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from tests.kit.sim.fleet import Fleet, SimNode
 from tests.kit.sim.network import Conditions
 from tests.kit.sim.plan import DOWN_S
+from tests.kit.sim.world import World
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.testing.sim.weather import DESTROYING, Fault
-from woodpecker.testing.sim.world import World
 
 MESSAGES = ("Append", "Append", "Append", "Fence", "Repair", "Read", "Advance", "Tell", "Upload")
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from tests.kit.sim import limits
 from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.witness import Witness
+from tests.kit.sim.world import World
 
 from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.log.client import Client
@@ -24,7 +25,6 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.write.writer import LogWriter
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Fault, Weather
-from woodpecker.testing.sim.world import World
 from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 NAMES = ("a", "b")

@@ -20,13 +20,13 @@ from tests.kit.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
 from tests.kit.sim.readers import CarerRole, FollowerRole
 from tests.kit.sim.result import Result, complaint_text
 from tests.kit.sim.stage import Role, Stage
+from tests.kit.sim.world import Machine, World
 from tests.kit.sim.writers import WriterRole
 
 from woodpecker.log.rules.ids import Kind
 from woodpecker.testing.sim.loop import SimLoop, run_after, simulated_loop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import DESTROYING, Fault
-from woodpecker.testing.sim.world import Machine, World
 from woodpecker.testing.virtual import Hang
 
 REST_S = 2_000.0  # virtual: whoever lives must have come to its end by then

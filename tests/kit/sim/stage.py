@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from tests.kit.history.payloads import Made, make
 from tests.kit.history.recorder import Recorder
 from tests.kit.sim.plan import Plan
+from tests.kit.sim.world import Machine, World
 
 from woodpecker.errors import (
     Conflict,
@@ -28,7 +29,6 @@ from woodpecker.errors import (
 from woodpecker.log.client import Client
 from woodpecker.log.handle import Log
 from woodpecker.testing.sim.weather import Fault
-from woodpecker.testing.sim.world import Machine, World
 
 T = TypeVar("T")
 BORNE = (Fenced, NotWritten, OutcomeUnknown, Unavailable, Conflict, OutOfRange)

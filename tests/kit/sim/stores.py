@@ -8,6 +8,8 @@ from itertools import count
 from typing import Any, TypeVar
 
 from tests.kit.sim.fleet import Fleet
+from tests.kit.sim.places import PlacesWithNodes
+from tests.kit.sim.world import World
 
 from woodpecker.log.client import Client
 from woodpecker.log.rules.ids import Kind
@@ -16,9 +18,8 @@ from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT
 from woodpecker.testing.sim.loop import simulated_loop
-from woodpecker.testing.sim.places import Places
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import SimRuntime, World
+from woodpecker.testing.sim.world import SimRuntime
 
 NODES = 3
 NODE_DISK_BYTES = 4 << 30
@@ -26,7 +27,7 @@ NODE_DISK_BYTES = 4 << 30
 T = TypeVar("T")
 
 
-class _BufferedPlaces(Places):
+class _BufferedPlaces(PlacesWithNodes):
     """Real files need threads, so a second bucket in memory stands in for the buffer disk."""
 
     buffer: SegmentStore

@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 from tests.kit.sim.nemesis import JUMP_US, Nemesis
 from tests.kit.sim.result import Result, complaint_text
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.deposing import ask_the_deposed, depose
 from tests.kit.stream_sim.listeners import watch_subscriptions
 from tests.kit.stream_sim.plan import Plan, draw_budget
@@ -35,7 +36,6 @@ from woodpecker.streaming.requests import Drain
 from woodpecker.testing.sim.loop import run_after, simulated_loop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault
-from woodpecker.testing.sim.world import Machine
 from woodpecker.testing.virtual import Hang
 
 REST_S = 900.0  # virtual: producers must have come to their end by then

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.town import AGAIN_S, SlotDialer, Town, created
 
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
@@ -15,7 +16,6 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import MEMBER, Grant, Right, Rules, Who
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.testing.sim.world import Machine
 
 SHARED = "ch0"  # what they may read now and then
 READ = Grant(right=Right.READ, names=SHARED)

@@ -10,6 +10,7 @@ import random
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim import rules
 from tests.kit.stream_sim.books import Book, History, Shown, Trims, Written, shown
 from tests.kit.stream_sim.kafka import Line, read_all
@@ -37,7 +38,6 @@ from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.upkeep.checkpoints import ReplayProgress, fold_rest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine
 
 SETTLE_S = 300.0  # virtual: how long readers may take to have everything
 RESUMES, LAST_RESUMES = 6, 12

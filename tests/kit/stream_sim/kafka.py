@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import Book, Sent
 from tests.kit.stream_sim.brokers import Side
 from tests.kit.stream_sim.town import AGAIN_S, Town, created
@@ -20,7 +21,6 @@ from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
 from woodpecker.streaming.core.groups.records import Committed
-from woodpecker.testing.sim.world import Machine
 
 CALL_S = 8.0
 FETCH_BYTES = 300

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import (
     Book,
     Passing,
@@ -19,7 +20,6 @@ from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
 from woodpecker.streaming.core.values import Position, Where
-from woodpecker.testing.sim.world import Machine
 
 
 class ConsumerUser:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import Announced
 from tests.kit.stream_sim.town import AGAIN_S, SlotDialer, Town, created
 
@@ -13,7 +14,6 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Drain, Move
-from woodpecker.testing.sim.world import Machine
 
 RESOURCES = ((), ("schema",), ("schema",), ("rights", "schema"))
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from tests.kit.sim.result import Result
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import Book
 from tests.kit.stream_sim.course import Course, run_course
 from tests.kit.stream_sim.guests import invite
@@ -21,7 +22,6 @@ from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine
 
 
 def run_stream_seed(seed: int, *, write: Callable[[str], object] | None = None) -> Result:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from tests.kit.sim.world import Machine
 from tests.kit.stream_sim.books import Book, Sent
 from tests.kit.stream_sim.town import AGAIN_S, Town, created
 
@@ -24,7 +25,6 @@ from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.values import Position
-from woodpecker.testing.sim.world import Machine
 
 FOUNDING = 0.03  # chance that a producer goes on to a new channel first
 ASKING = 0.15  # chance that it asks for a read point

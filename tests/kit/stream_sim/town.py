@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from typing import Any
 
+from tests.kit.sim.world import Machine, World
 from tests.kit.stream_sim.books import Announced, Book
 from tests.kit.stream_sim.brokers import Side, broker
 from tests.kit.stream_sim.old_clients import OldDialer
@@ -26,7 +27,6 @@ from woodpecker.streaming.transport.memory import MemoryDialer, MemoryNetwork
 from woodpecker.testing.sim.loop import SimLoop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import Machine, World
 
 AGAIN_S = 0.3
 

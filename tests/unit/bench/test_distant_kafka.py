@@ -4,10 +4,10 @@ from functools import partial
 from statistics import fmean, median
 
 import pytest
+from tests.kit.loads.kafka import flood_mb_s, steady_latencies
 
 from woodpecker.base.host.memory import WINDOWS
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.kafka import flood_mb_s, steady_latencies
 from woodpecker.bench.distant.model import run_model
 
 

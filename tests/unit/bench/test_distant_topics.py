@@ -4,10 +4,11 @@ import asyncio
 from functools import partial
 
 import pytest
+from tests.kit.loads.topics import partition_costs, requests_against_one_topic
 
 from woodpecker.bench.distant.kafka import service_on
 from woodpecker.bench.distant.model import run_model
-from woodpecker.bench.distant.topics import partition_costs, requests_against_one_topic, topic_names
+from woodpecker.bench.distant.topics import topic_names
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep import scheduler
 from woodpecker.streaming.node.upkeep.checkpoints import load_checkpoint

@@ -6,7 +6,7 @@ import pytest
 
 from woodpecker.bench.report import Row
 from woodpecker.bench.requests import GIB, Requests, priced
-from woodpecker.log.rules.costs import MONTH_S, RequestPrices
+from woodpecker.log.rules.costs import RequestPrices
 from woodpecker.log.storage.cloud_stream import PART_BYTES
 from woodpecker.observability.names import Counter
 
@@ -29,12 +29,6 @@ def test_an_upload_in_parts_is_begun_sent_and_completed(size, puts):
     requests.count(Counter.STORE_REQUESTS, op="write_stream", result="ok")
     requests.count(Counter.STORE_SENT_BYTES, size)
     assert requests.per_gib(GIB)["puts_per_gib"] == puts
-
-
-def test_what_idle_logs_ask_for_is_told_for_one_log_and_a_month():
-    requests = Requests()
-    requests.count(Counter.STORE_REQUESTS, 5, op="list", result="ok")
-    assert requests.per_log_month(10, 60)["lists_per_log_month"] == 5 / 10 * MONTH_S / 60
 
 
 def test_rows_that_count_requests_say_what_they_cost():

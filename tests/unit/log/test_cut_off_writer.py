@@ -7,13 +7,13 @@ from contextlib import suppress
 import pytest
 from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.rewind import _Historian
+from tests.kit.sim.world import World
 
 import woodpecker as wp
 from woodpecker.log.formats import keys
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Fault, Weather
-from woodpecker.testing.sim.world import World
 from woodpecker.tools.repair.store import apply_repair, plan_repair
 
 MODES = ["object", "quorum"]

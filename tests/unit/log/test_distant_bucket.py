@@ -6,11 +6,11 @@ from contextlib import suppress
 from statistics import mean, median
 
 import pytest
+from tests.kit.loads.flood import acknowledged_mb_s, flooding
 from tests.tiers import first_in_ci
 
 from woodpecker.base.host.memory import WINDOWS
 from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.flood import acknowledged_mb_s, flooding
 from woodpecker.bench.distant.model import run_model
 from woodpecker.errors import Fenced
 from woodpecker.log.rules.window import MOST_WRITING_SLOTS, USUAL_SLOTS

@@ -6,6 +6,7 @@ import random
 import pytest
 from tests.kit.faulty import Fault
 from tests.kit.sim.fleet import Fleet
+from tests.kit.sim.world import World
 from tests.unit.log.test_quorum_rolls import LOG, NAME, a_site
 
 import woodpecker as wp
@@ -15,7 +16,6 @@ from woodpecker.log.integrity.staleness import RECENT_MS
 from woodpecker.log.write.segment_chain import SegmentChain
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.sim.weather import Weather
-from woodpecker.testing.sim.world import World
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.repair.finding import OldLog
 from woodpecker.tools.repair.store import _repair_log

@@ -9,9 +9,9 @@ from functools import partial
 from itertools import count
 
 import pytest
+from tests.kit.loads.flood import write_and_seal
 from tests.unit.log.background_kit import NAME, Killed, World, check_sound, create, fill, orphans
 
-from woodpecker.bench.distant.flood import write_and_seal
 from woodpecker.bench.distant.model import run_model
 from woodpecker.errors import Conflict, Corrupt
 from woodpecker.log.formats import keys

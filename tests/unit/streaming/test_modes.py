@@ -7,6 +7,7 @@ from functools import wraps
 
 import pytest
 from tests.kit.sim.stores import Stores
+from tests.kit.sim.world import World
 from tests.unit.kafka.service_kit import TOPIC, a_service, a_store, batch, service_on
 from tests.unit.tools.backup.kit import back_up, read, send
 from tests.unit.tools.mirror.kit import ALL, Pair
@@ -29,7 +30,6 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.testing.sim.loop import simulated_loop
-from woodpecker.testing.sim.world import World
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.mirror.copier import Copier

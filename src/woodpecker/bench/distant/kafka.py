@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 
-from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.backend.groups import LedGroups
@@ -41,8 +40,6 @@ from woodpecker.testing.servers.members import SimulatedMember
 
 TOPIC, PARTITIONS = "load", 32
 VERSION = APIS[PRODUCE].last
-BATCH_BYTES = 128 << 10
-WARM_UP_S = 2.0  # in which the window opens
 
 
 class Producer(asyncio.Transport):
@@ -134,13 +131,6 @@ class ModelService:
 
 
 @asynccontextmanager
-async def producer_on(bucket: ModelBucket) -> AsyncIterator[Producer]:
-    """Start a service as ``service_on`` does, and yield its producer."""
-    async with service_on(bucket) as service:
-        yield service.producer
-
-
-@asynccontextmanager
 async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
     """Start a standalone service with default settings and one topic, and connect to it."""
     runtime, network = bucket.runtime, MemoryNetwork(bucket.runtime)
@@ -184,35 +174,3 @@ def produce_request(name: str, index: int, batch: bytes) -> bytes:
     topic = ProduceTopic(name=name, partition_data=[ProducePartition(index=index, records=batch)])
     request = ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
     return write_request(PRODUCE, VERSION, index, "model", request)
-
-
-async def flood_mb_s(
-    bucket: ModelBucket, *, seconds: float, batch_bytes: int = BATCH_BYTES
-) -> float:
-    """Send as fast as the broker reads, and return the rate of acknowledgements."""
-
-    async def flood() -> None:
-        for frame in requests_of(batch_bytes):
-            await producer.send(frame)
-
-    async with producer_on(bucket) as producer:
-        flooding = asyncio.create_task(flood())
-        try:
-            await asyncio.sleep(WARM_UP_S)
-            before = len(producer.latencies)
-            await asyncio.sleep(seconds)
-            if flooding.done():
-                flooding.result()
-            return (len(producer.latencies) - before) * batch_bytes / 1e6 / seconds
-        finally:
-            await cancel_and_wait(flooding)
-
-
-async def steady_latencies(bucket: ModelBucket, *, seconds: float, rate: float) -> list[float]:
-    """Send ``rate`` messages of 1 KiB a second, and return the seconds until their responses."""
-    async with producer_on(bucket) as producer:
-        for _, frame in zip(range(round(seconds * rate)), requests_of(1024), strict=False):
-            await producer.send(frame)
-            await asyncio.sleep(1 / rate)
-        await asyncio.sleep(WARM_UP_S)
-        return producer.latencies

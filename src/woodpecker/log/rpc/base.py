@@ -1,4 +1,4 @@
-"""Port: how clients and LogStore nodes talk. Adapters: ``tcp.py`` and ``testing/sim/network.py``.
+"""Port: how clients and LogStore nodes talk. Adapters: ``tcp.py`` and ``tests/kit/sim/network.py``.
 
 Many requests are under way on one link; replies come in any order, each to its request. Requests of one
 link arrive in the order in which they were sent.

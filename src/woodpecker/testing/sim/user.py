@@ -16,7 +16,7 @@ from woodpecker.log.client import Client
 from woodpecker.testing.sim.loop import SimLoop, simulated_loop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault, Weather
-from woodpecker.testing.sim.world import Machine, World
+from woodpecker.testing.sim.world import PlainMachine, PlainWorld
 
 T = TypeVar("T")
 TRACE_LINES = 60
@@ -25,7 +25,7 @@ TRACE_LINES = 60
 class SimulatedProcess:
     """One of your processes: it can be killed and stopped at any time, and owns its clients."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: PlainMachine) -> None:
         self._machine = machine
         self._tasks: list[asyncio.Task[Any]] = []
 
@@ -84,19 +84,22 @@ class Simulation:
         seed: of this run. random: draw all chance of the scenario from it, so that the seed decides.
     """
 
-    def __init__(self, world: World, seed: int, fault_rate: float) -> None:
+    def __init__(self, world: PlainWorld, seed: int, fault_rate: float) -> None:
         self.seed = seed
         self.random = random.Random(f"{seed} scenario")
         self._world = world
         self._rate = fault_rate
         self._processes: list[SimulatedProcess] = []
+        self._machines: list[PlainMachine] = []
 
     def process(self, name: str, *, fault_rate: float | None = None) -> SimulatedProcess:
         """A new process; its requests meet faults at this rate (default: the simulation's)."""
         rate = self._rate if fault_rate is None else fault_rate
-        number = sum(process.name.partition(".")[0] == name for process in self._processes)
+        number = sum(process.name.rpartition(".")[0] == name for process in self._processes)
         weathers = self._weather(OBJECT_FAULTS, rate, 5.0), self._weather(RECORD_FAULTS, rate, 1.0)
-        process = SimulatedProcess(self._world.machine(f"{name}.{number}", *weathers))
+        machine = PlainMachine(self._world, f"{name}.{number}", *weathers)
+        self._machines.append(machine)
+        process = SimulatedProcess(machine)
         self._processes.append(process)
         return process
 
@@ -116,7 +119,7 @@ class Simulation:
     def heal(self) -> None:
         """No more faults of requests, for nobody."""
         self._rate = 0.0
-        for machine in self._world.machines.values():
+        for machine in self._machines:
             machine.calm()
 
     def processes(self) -> list[SimulatedProcess]:
@@ -159,14 +162,12 @@ def simulate(
             write(line)
 
     with simulated_loop(random.Random(f"{seed} loop")) as loop:
-        world = World(loop, seed, Trace(loop.time, tell))
+        world = PlainWorld(loop, seed, Trace(loop.time, tell))
         sim = Simulation(world, seed, fault_rate)
         try:
             loop.run_until_complete(_all(scenario, sim, loop))
         except Exception as error:
             raise ScenarioFailed(_told(seed, repr(error), last)) from error
-        if world.failures:
-            raise ScenarioFailed(_told(seed, str(world.failures[0]), last))
 
 
 async def _all(scenario: Scenario, sim: Simulation, loop: SimLoop) -> None:

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
-from benchmarks.odd_batches.readers import plant
 from tests.unit.kafka.isolation_kit import a_topic
+from tests.unit.kafka.reader_kit import plant
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 import woodpecker as wp

@@ -1,4 +1,4 @@
-"""One log on a distant bucket: written as fast as it goes, sealed, read back and taken over."""
+"""One log on a distant bucket: written as fast as it goes, and sealed."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ from itertools import cycle
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.bench.distant.distance import Traffic
 from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.bench.loads import wait_until_sealed
 from woodpecker.errors import Fenced, Overloaded
-from woodpecker.log.handle import Log
 from woodpecker.log.write.writer import LogWriter
 
 ENTRY_BYTES = 16_384
 SUBMITS_A_TURN = 256
 WARM_UP_S = 1.5  # in which the window opens
 LOG = "flood"
-SEALING_TIMEOUT_S = 600
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,10 +80,3 @@ async def write_and_seal(bucket: ModelBucket, *, seconds: float) -> SealedLoad:
             mb_s=(writer.visible - before) * ENTRY_BYTES / 1e6 / (loop.time() - begin),
             backlog_s=loop.time() - closed,
         )
-
-
-async def wait_until_sealed(log: Log, *, open_count: int = 0) -> None:
-    """Wait until background work has sealed all segments but the open ones."""
-    async with asyncio.timeout(SEALING_TIMEOUT_S):
-        while (await log.describe()).unsealed_count > open_count:  # noqa: ASYNC110  polled
-            await asyncio.sleep(0.2)
