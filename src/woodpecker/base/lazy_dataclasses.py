@@ -113,17 +113,6 @@ def _decorate(cls: type, **options: bool) -> type:
     return made  # type: ignore[no-any-return]
 
 
-def reads_older_pickles(cls: type[T]) -> type[T]:
-    """Lets a frozen class with slots, which has gained fields at its end, load shorter pickles."""
-
-    def set_state(self: Any, state: list[object]) -> None:  # noqa: ANN401  a dataclass
-        for at, field in enumerate(dataclasses.fields(self)):
-            object.__setattr__(self, field.name, state[at] if at < len(state) else field.default)
-
-    cls.__setstate__ = set_state  # type: ignore[attr-defined]  # the decorator has added it
-    return cls
-
-
 if TYPE_CHECKING:
     from dataclasses import dataclass
 else:

@@ -18,8 +18,6 @@ _PACKAGE = Path(woodpecker.__file__).parent
 # pyproject.toml puts docs/ here in a wheel; in a clone the pages lie beside src
 DIRECTORIES = (_PACKAGE / "manual", _PACKAGE.parents[1] / "docs")
 _CHANGELOG_IN_WHEEL = "woodpecker_wal-*.dist-info/extra_metadata/CHANGELOG.md"
-# Messages of earlier releases and users' notes still have the old names.
-RENAMED = {"reference": "python"}
 
 
 def add_to(app: typer.Typer) -> None:
@@ -43,9 +41,8 @@ def docs(
     if changelog := next(filter(Path.exists, changelogs), None):
         pages["changelog"] = changelog
     if page:
-        # Earlier releases name pages by paths such as docs/NAME.md.
+        # Links between the pages name them by their paths.
         name = Path(page).name.lower().removesuffix(".md")
-        name = RENAMED.get(name, name)
         if name not in pages:
             raise NotFound(f"the manual has no page {page!r}; it has {', '.join(pages)}")
         _print(pages[name].read_text(encoding="utf-8"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from woodpecker.base.lazy_dataclasses import dataclass, reads_older_pickles
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.cursor import list_cursors
 from woodpecker.log.environment import Environment
 from woodpecker.log.read.reader import tail
@@ -30,7 +30,6 @@ class CursorLag:
     lag: int
 
 
-@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
     """The state of a log, as returned by ``Log.describe``.

@@ -85,7 +85,7 @@ class ReachabilityProbe:
     async def older_standbys(self, leader: str) -> Sequence[str]:
         """Ask the active coordinator which of its standbys have a lower level than this process.
 
-        Returns: Their addresses. "" stands for all those that are too old to give one.
+        Returns: Their addresses.
         Raises: Refused, Unavailable: it does not respond, or does not lead.
         """
         timeout_ms = LISTEN_MS + 2 * ANSWER_MS

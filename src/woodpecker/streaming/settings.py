@@ -27,7 +27,6 @@ class StreamSettings:
     properties_max_bytes: int = 64 << 10
     key_max_bytes: int = 4096
     sessions_per_pchannel: int = 65_536
-    batches_in_flight: int = 16  # has no effect, but earlier releases accepted it
     queue_bytes: int = 48 * MIB  # per pchannel
     control_bytes: int = 4 * MIB  # beside it, for control and abort batches
     memory_bytes: int | None = None  # of a server with all its processes. None: all that it may use

@@ -11,8 +11,10 @@ from tests.kit.rig.cluster import Cluster
 from tests.kit.rig.command import scenario
 from tests.kit.rig.plan import HEAVY
 from tests.kit.rig.run import TIED
+from tests.processes import COMMAND
 
 from woodpecker.streaming.core.features import LEVEL
+from woodpecker.testing.servers.process import ServerProcess, free_port
 
 # Each client keeps one handle, which must survive all the restarts.
 PLAN = {"reopen_s": 0, "rate": 3.0, "pace_s": 1.0}
@@ -54,6 +56,10 @@ async def rolling_upgrade(run):
     if PREVIOUS_LEVEL < LEVEL:
         assert "upgrade them first" in await cluster.command("cluster", "upgrade", code=3)
     await roll(run, others)
+    if PREVIOUS_LEVEL < LEVEL:
+        standby = await start_released_standby(run, cluster)
+        assert "coordinator on standby" in await cluster.command("cluster", "upgrade", code=3)
+        await standby.kill()
     assert await cluster.command("cluster", "upgrade") == f"the store is at feature level {LEVEL}\n"
     await load.progress()
     upgraded = Backup(run, cluster, load, "upgraded-backup")
@@ -65,6 +71,18 @@ async def rolling_upgrade(run):
     await cluster.kill()
     await mixed.check()
     await upgraded.check()
+
+
+async def start_released_standby(run, cluster):
+    listen, http = (f"{TIED.address}:{free_port()}" for _ in range(2))
+    where = ["--store", cluster.store, "--metadata", cluster.metadata]
+    argv = [*COMMAND, "coordinator", "serve", *where, "--listen", listen, "--http", http]
+    options = {"data_dir": run.directory / "standby", "env": run.env, "host": TIED}
+    standby = ServerProcess(argv, ready_url=f"http://{http}/readyz", **options)
+    run.stack.push_async_callback(standby.kill)
+    standby.spawn()
+    await standby.wait_ready(run.patience_s)
+    return standby
 
 
 @scenario()

@@ -71,7 +71,9 @@ class JoiningModel(Model[State]):
                 consumer.on_detached()
                 start = consumer.subscribe().start
                 begin = Position(start.value, start.index)
-                consumer.on_started(Started(consumer=1, position=begin, tail=begin))
+                consumer.on_started(
+                    Started(consumer=1, position=begin, tail=begin, marks_ends=True)
+                )
                 unsent = [message for message in MESSAGES if Position(*message) >= begin]
             elif event == SENDS:
                 seq, index = unsent.pop(0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -16,6 +17,7 @@ from woodpecker.server.console.history import KEPT_SAMPLES, Recorder
 from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.cluster.draining import nodes_with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
@@ -185,6 +187,7 @@ def test_a_member_can_be_stopped_only_when_its_journal_is_drained(journal, said)
         NodeRecord(node=name, boot=1, token="", incarnation="", address="", state=its, load=load)
         for name, its in (("a", journal), ("b", NodeState.ACTIVE))
     ]
+    state = replace(state, nodes=nodes_with_journals(state.nodes, journals))
     (need,) = needs_of(state, journals)
     assert need.text.startswith(f"Member a {said}")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import pytest
 from tests.combinations.stateful.kafka_client import KafkaClient
@@ -18,7 +17,6 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.cli.cluster.rebalance import plan_lines
 from woodpecker.streaming.core.cluster.traffic import BATCH_US, LOOKUP_US, RECORD_US
 from woodpecker.streaming.core.groups.records import home_of
-from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.node.upkeep import metrics
 from woodpecker.streaming.requests import SetPolicy
 from woodpecker.streaming.requests.splits import Rebalance
@@ -59,8 +57,7 @@ def owners(cluster):
 
 
 @pytest.mark.usefixtures("costly_commits")
-@pytest.mark.parametrize("has_older", [False, True])
-def test_two_busy_homes_are_separated_once_all_members_count_requests(has_older, monkeypatch):
+def test_two_busy_homes_are_separated():
     async def scenario(cluster):
         await cluster.client.create_channel("orders", partitions=4)
         await cluster.grow()
@@ -76,18 +73,9 @@ def test_two_busy_homes_are_separated_once_all_members_count_requests(has_older,
             after = owners(cluster)
             await asyncio.sleep(8)
             assert owners(cluster) == after
-        if has_older:
-            assert (advice, after) == ([], before)
-        else:
-            assert "of a core on requests, while n1 has" in advice[0]
-            assert sorted(after[name][0] for name in homes) == ["n0", "n1"]
+        assert "of a core on requests, while n1 has" in advice[0]
+        assert sorted(after[name][0] for name in homes) == ["n0", "n1"]
 
-    def frame(statuses, *arguments, **more):
-        found = usual(statuses, *arguments, **more)
-        return replace(found, counts_requests=False) if has_older and found.node == "n1" else found
-
-    usual = Statuses._frame
-    monkeypatch.setattr(Statuses, "_frame", frame)
     run_cluster(scenario, members=2, pchannels=4, balance_interval_ms=3_000)
 
 

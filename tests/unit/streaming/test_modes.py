@@ -24,11 +24,9 @@ from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.records import Features, Life
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import CreateChannel
-from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
@@ -163,19 +161,12 @@ async def test_drained_journals_do_not_count():
         assert await modes_of(store, channel) == {"quorum"}
 
 
-@pytest.mark.parametrize("is_old_server", [False, True])
 @on_virtual_time
-async def test_it_is_refused_while_an_older_coordinator_could_lead(is_old_server):
-    async def unknown(_request):
-        raise Refused(Refusal(kind=ErrorCode.INVALID, message="UNIMPLEMENTED: no such method"))
-
+async def test_it_is_refused_while_an_older_coordinator_could_lead():
     async with a_store() as store:
-        if not is_old_server:
-            records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-            await records.put(FEATURES, Features(level=5), expect=None)
+        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+        await records.put(FEATURES, Features(level=5), expect=None)
         async with service_on(store) as service:
-            if is_old_server:
-                service._coordinator.leadership.handlers[CheckMode] = unknown
             with pytest.raises(wp.InvalidRequest, match="cluster upgrade"):
                 await service.native.create_channel("t", mode="object")
             refused = await service.connect().create("t", {MODE: "object"})

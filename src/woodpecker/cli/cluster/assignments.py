@@ -15,7 +15,6 @@ from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.streaming.core.cluster.node_state import node_state
 
 if TYPE_CHECKING:
-    from woodpecker.log.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
@@ -65,26 +64,10 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
     return await admin.ask(DescribeCluster(), "describe the cluster")
 
 
-def _with_journals(session: Session, state: ClusterState) -> ClusterState:
-    """Add what a coordinator leaves out at the feature level of 0.2.0, from the store if possible."""
-    from woodpecker.log.metadata.node_records import NodeRecords
-    from woodpecker.streaming.core.cluster.draining import is_leaving, with_journals
-
-    async def work(client: Client) -> ClusterState:
-        env = client.environment
-        journals = await NodeRecords(env.catalog.store, env.runtime).all()
-        return with_journals(state, (one.record for one in journals))
-
-    has_store = session.config.text("streaming.address") is None
-    if has_store and is_leaving(state.nodes):
-        return session.with_client(work, reads=True)
-    return with_journals(state, ())
-
-
 def status(ctx: typer.Context) -> None:
     """Show the coordinator, the nodes and the state of each pchannel."""
     session: Session = ctx.obj
-    state = _with_journals(session, with_admin(session, cluster_state))
+    state = with_admin(session, cluster_state)
     if session.is_json:
         print_json(asdict(state))
         return

@@ -214,7 +214,7 @@ def drain(
         states = set()
         if Role.STREAMING in roles:
             info = await stream_nodes.drain(session, nodes.client, node, on=True, wait=wait)
-            states.add(NodeState.DRAINED if stream_nodes.is_drained(info) else NodeState.DRAINING)
+            states.add(NodeState.DRAINED if info.streaming_is_drained else NodeState.DRAINING)
         if Role.LOGSTORE in roles:
             record = await nodes.records.drain(node)
             states.add((await _watch_drain(nodes.records, node) if wait else record).state)

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 ABOUT_SPLITS = (
     "A split is permanent, and pauses the log's producers for a few seconds.",
-    "Running Python clients of earlier versions keep working through the old leader.",
     "See 'Rebalancing' in `woodpecker docs balance` for the limits.",
 )
 AT_THE_BOUND = (

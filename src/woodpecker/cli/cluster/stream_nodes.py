@@ -205,11 +205,6 @@ async def forget(session: Session, client: Client, node: str) -> None:
     await forget_workers(streams, node, above=1)
 
 
-def is_drained(info: NodeInfo) -> bool:
-    """Whether the streaming role holds nothing. Older coordinators set only the first field."""
-    return info.safe_to_terminate or info.streaming_is_drained
-
-
 async def _watch(admin: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
     from woodpecker.base.runtime.runtime import SystemRuntime
@@ -222,7 +217,7 @@ async def _watch(admin: AdminClient, node: str) -> NodeInfo:
         if not found:
             raise NotFound(f"no streaming node {node!r} is known to the coordinator")
         info = found[0]
-        if is_drained(info):
+        if info.streaming_is_drained:
             return info
         if not info.draining:
             raise Unavailable(f"node {node} is not draining: the drain was cancelled")

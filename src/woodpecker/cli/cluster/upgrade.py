@@ -67,7 +67,7 @@ async def _raise_level(
     client: Client, access: Access
 ) -> tuple[int, Settings, WoodpeckerError | None]:
     """Return the new level, the inactive settings, and why notes are missing, if any are."""
-    from woodpecker.cli.cluster.standbys import check_releases, check_standbys
+    from woodpecker.cli.cluster.standbys import check_standbys
     from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
     from woodpecker.streaming.metadata.features import raise_level
@@ -84,7 +84,6 @@ async def _raise_level(
     records = StreamRecords(env.catalog.store, env.runtime)
     try:
         await check_standbys(client, access)
-        await check_releases(client, access)
         level = (await raise_level(records)).level
     except Refused as error:
         raise InvalidRequest(error.refusal.message) from None

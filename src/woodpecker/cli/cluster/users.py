@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from woodpecker.base.text import encoding_of
 from woodpecker.cli.cluster.audit import note
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import print_json, print_table, time_text
@@ -181,9 +182,9 @@ def _read_password() -> str:
         return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
     data = sys.stdin.buffer.read(PASSWORD_MAX_BYTES + 1)
     # Windows PowerShell writes UTF-16, and some editors begin a file with a byte order mark.
-    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
+    encoding, mark_bytes = encoding_of(data)
     try:
-        text = data.decode(encoding).rstrip("\r\n")
+        text = data[mark_bytes:].decode(encoding).rstrip("\r\n")
     except UnicodeDecodeError:
         raise InvalidRequest("the password on standard input is not UTF-8") from None
     if not text or len(data) > PASSWORD_MAX_BYTES or any(char in text for char in "\0\r\n"):

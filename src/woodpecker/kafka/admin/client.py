@@ -164,10 +164,7 @@ class KafkaClient:
             final = start.answer(challenge, login.password, HASHES[login.mechanism])
             final.check(await self._exchange(final.text))
         except ScramError as error:
-            why = str(error)
-            if f"no user {CLUSTER_USER!r}" in why:
-                why = "that member has an older version: update it, or give a user's key with WOODPECKER_KEY"
-            raise InvalidRequest(f"cannot log in to Kafka at {self.address}: {why}") from None
+            raise InvalidRequest(f"cannot log in to Kafka at {self.address}: {error}") from None
 
     async def _exchange(self, text: str) -> str:
         answer = await self.ask(SaslAuthenticateRequest(auth_bytes=text.encode()))

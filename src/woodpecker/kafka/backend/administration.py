@@ -6,8 +6,6 @@ from collections.abc import Mapping
 
 from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.topics.replicas import FACTOR
-from woodpecker.kafka.wire.errors import Error, KafkaRefusal
-from woodpecker.streaming.core.features import TOO_LOW_FOR_MODES
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.streaming.requests.modes import CheckMode
@@ -29,13 +27,7 @@ class ClusterAdministration:
 
     async def default_retention_ms(self) -> int | None:
         """Return the cluster's default retention, or None if none is set."""
-        try:
-            found = await self._ask(GetDefaultRetention(), "read the default retention")
-        except KafkaRefusal as refused:
-            # A coordinator of an earlier version does not know the request.
-            if refused.reason is Error.INVALID_REQUEST:
-                return None
-            raise
+        found = await self._ask(GetDefaultRetention(), "read the default retention")
         return found.retention_ms
 
     async def set_default_retention_ms(self, retention_ms: int | None) -> None:
@@ -45,13 +37,7 @@ class ClusterAdministration:
 
     async def mode_problem(self, mode: str) -> str:
         """Say why a new topic cannot have this mode, or return ""."""
-        try:
-            return (await self._ask(CheckMode(mode=mode), "check the mode")).problem
-        except KafkaRefusal as refused:
-            # A coordinator of an earlier version does not know the request.
-            if refused.reason is Error.INVALID_REQUEST:
-                return TOO_LOW_FOR_MODES
-            raise
+        return (await self._ask(CheckMode(mode=mode), "check the mode")).problem
 
     async def set_replication_factor(self, topic: str, factor: int) -> None:
         """Change the replication factor that a topic reports."""

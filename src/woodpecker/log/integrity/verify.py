@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from operator import gt
 
-from woodpecker.base.lazy_dataclasses import dataclass, reads_older_pickles
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.log.environment import Environment
@@ -42,7 +42,6 @@ VerifyCallback = Callable[[int, int], None]
 """A callback that periodically receives the number of verified entries and the total."""
 
 
-@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyReport:
     """What ``Log.verify`` checked and found intact.

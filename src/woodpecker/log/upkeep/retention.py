@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.base.lazy_dataclasses import dataclass, reads_older_pickles
+from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.prefetch import closing
 from woodpecker.base.runtime.retry import with_retries
 from woodpecker.errors import (
@@ -54,7 +54,6 @@ Ignoring = Callable[[str], bool] | None
 _log = logging.getLogger("woodpecker.background")
 
 
-@reads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrimReport:
     """What ``Log.trim`` removed, or would remove in a dry run.

@@ -16,7 +16,6 @@ from woodpecker.server.console.health_notices import health_notices
 from woodpecker.server.console.overload_notices import overload_notices, slow_bucket_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
-from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
@@ -32,7 +31,6 @@ def needs_of(
     state: ClusterState, journals: Sequence[NodeRecord], parts: Sequence[Part] = ()
 ) -> list[Need]:
     """Return the findings that follow from the coordinator's state, with problems first."""
-    state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
     with_journal = {one.node for one in journals if one.state is not NodeState.FORGOTTEN}
     found = health_notices(state, PROBLEM)

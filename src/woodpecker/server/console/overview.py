@@ -41,7 +41,6 @@ from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.disks import disks_of
-from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.memory import MemoryReport
@@ -255,7 +254,6 @@ async def members(backend: Backend, _: Asked) -> answers.Members:
     state, journals = await backend.cluster(), list[NodeRecord]()
     async with _despite_outage(state):
         journals = await _journals(backend, await backend.store())
-    state = with_journals(state, journals)
     return answers.Members(
         coordinator=state.coordinator,
         epoch=state.epoch,

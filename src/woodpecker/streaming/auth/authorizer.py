@@ -194,7 +194,7 @@ class Authorizer:
         self.channel_quotas = ChannelQuotas()
         self._keyring = keyring
         self._runtime = runtime
-        # Maps each secret to its stored key and to the token that older versions send.
+        # Maps each secret to its stored key and to its bearer token.
         self._members: dict[bytes, tuple[StoredKey, str]] = {}
         self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
@@ -500,7 +500,7 @@ class Authorizer:
         return Principal(who=Who(user=found.user), key=key.stored), ""
 
     def _by_token(self, token: str) -> Principal | None:
-        """Check a bearer token, as sent by clients of 73890b9 and clients in other languages."""
+        """Check a bearer token, as sent by clients in other languages."""
         for key, known in self._secrets():
             if hmac.compare_digest(token.encode(), known.encode()):
                 return Principal(who=MEMBER, key=key.stored)
@@ -660,7 +660,7 @@ class ScramLogin:
 
 
 def token_of(secret: bytes) -> str:
-    """Return the bearer token that clients of 73890b9 and clients in other languages send."""
+    """Return the bearer token that clients in other languages send."""
     return hmac.new(secret, _OLD_PURPOSE, hashlib.sha256).hexdigest()
 
 

@@ -12,7 +12,6 @@ from woodpecker.streaming.core.channels.broadcasts import (
     REMEMBER_MAX_S,
     problem_of,
 )
-from woodpecker.streaming.core.features import BARRIERS, needs_level
 from woodpecker.streaming.core.records import BroadcastState
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.requests import Broadcast, BroadcastInfo
@@ -63,13 +62,7 @@ async def send_broadcast(
         properties=properties,
         remember_s=remember_s or 0,
     )
-    try:
-        done = await ask_coordinator(env, request, what, changes=True)
-    except InvalidRequest as error:
-        if "UNIMPLEMENTED" not in str(error):
-            raise
-        text = needs_level(f"a broadcast with {request.options}", BARRIERS)
-        raise InvalidRequest(f"{what}: {text}") from None
+    done = await ask_coordinator(env, request, what, changes=True)
     if barrier and done.state == BroadcastState.PARKED:
         raise OutcomeUnknown(
             f"{what} is parked, and holds back later barriers ({done.reason}): remove the cause, "

@@ -366,8 +366,8 @@ class Channel(ChannelAdmin):
             accept_growth: Let the replica of one partition continue when partitions are added,
                 although keys then move to and from it. Otherwise it ends with ``InvalidRequest``.
         Raises:
-            InvalidRequest: An argument is invalid, the snapshots are those of an earlier channel
-                with this name, or a leader runs version 0.5.0 or older.
+            InvalidRequest: An argument is invalid, or the snapshots are those of an earlier channel
+                with this name.
             OutOfRange: Messages were removed, and no snapshot fits the channel.
             Corrupt: All snapshots that could replace removed messages are damaged, or a barrier
                 lacks a copy.

@@ -27,7 +27,6 @@ from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, PropertyInput, as_bytes, as_properties
-from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.client.options import checked_timeout_ms
 from woodpecker.streaming.client.policy import (
     Compaction,
@@ -211,7 +210,6 @@ class StreamingClient:
             activate=tuple(settings),
         )
         self._check()
-        await check_understood(self._env, request)
         announcements = self._layouts.announcements
         try:
             info = await ask_coordinator(

@@ -214,16 +214,8 @@ class Layout:
             name=first.name, vcid=first.vcid, subscription=name, is_single=is_single
         )
         what = f"subscription {name!r}"
-        try:
-            if waits:
-                return await ask_coordinator(self._env, request, what)
-            return await ask_if_reachable(self._env, request, what)
-        except InvalidRequest as error:
-            # A coordinator of an earlier version does not know the request, and copies nothing.
-            if "UNIMPLEMENTED" not in str(error):
-                raise
-        await self._refresh(waits=waits)
-        return None
+        ask = ask_coordinator if waits else ask_if_reachable
+        return await ask(self._env, request, what)
 
     async def _refresh(self, *, waits: bool) -> None:
         if not self.is_whole:

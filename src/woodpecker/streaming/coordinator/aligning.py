@@ -26,7 +26,7 @@ async def align_ticks(owners: Owners, logs: Iterable[str]) -> None:
         try:
             return (await owners.call(log, make, patience_ms=PATIENCE_MS)).position.tick
         except (Refused, WoodpeckerError):
-            # It may run an older version, and adding partitions must not fail because of this.
+            # Adding partitions must not fail because of this.
             return 0
 
     if len(names := sorted(set(logs))) > 1:

@@ -64,12 +64,8 @@ class Balancer:
             if record.owner is not None and status is not None and is_admitting(status):
                 latest = rates_in(self._membership.traffic(record.owner.node, name), status.bytes_s)
                 self._rates[name] = averaged(self._rates.get(name, latest), latest, part)
-        # A log would look lighter on an older member, and could be moved back and forth.
-        is_known = all(
-            self._membership.counts_requests(one.node) for one in self._membership.fit(self.level)
-        )
         request_us = sum(total_request_us(self._rates.get(name, {})) for name in records)
-        self._counted_part = counted_part(request_us) if is_known else 0.0
+        self._counted_part = counted_part(request_us)
 
     def rates(self, record: PchannelRecord) -> Mapping[int, SlotRate]:
         """Return the load that counts for each slot of a log, on average over the last seconds."""

@@ -670,10 +670,8 @@ async def wait_for_quotas(
         except Refused as error:
             if error.refusal.reason == QUOTA:
                 raise
-            # INVALID comes from a leader of an earlier version, which does not know the check.
-            if error.refusal.kind is not ErrorCode.INVALID:
-                text = f"the broadcast to {target.name!r} has not begun: {error}"
-                raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
+            text = f"the broadcast to {target.name!r} has not begun: {error}"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
 
     if rules is not None and rules.quotas:
         await in_waves(check, [one for one in targets if _is_limited(rules, one)], CHECKS_AT_ONCE)

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, TypeVar
 
 from woodpecker.base.runtime.waves import in_waves
@@ -175,13 +174,7 @@ class Inheriting:
             attach=False,
             create=True,
         )
-        try:
-            await self._ask(partition, request)
-        except Refused as error:
-            if error.refusal.kind is not ErrorCode.NOT_FOUND:
-                raise
-            # A member of an earlier version creates a subscription only by attaching to it.
-            await self._ask(partition, replace(request, attach=True))
+        await self._ask(partition, request)
 
     async def _delete(
         self, partition: VchannelRecord, name: str, definition: Where | QueueSettings

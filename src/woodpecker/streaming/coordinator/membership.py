@@ -79,7 +79,6 @@ class Membership:
         self._held_producers: dict[str, Sequence[HeldProducer]] = {}
         self._overloads: dict[str, Overload | None] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
-        self._counts_requests: dict[str, bool] = {}
         self.crowded_ms = -math.inf  # when a node last reported many new clients
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
@@ -151,7 +150,6 @@ class Membership:
         self._held_producers.pop(name, None)
         self._overloads.pop(name, None)
         self._traffic.pop(name, None)
-        self._counts_requests.pop(name, None)
 
     def _unreachable(self) -> set[str]:
         """Return the nodes that are gone although their records say that they are up."""
@@ -207,10 +205,6 @@ class Membership:
     def traffic(self, node: str, pchannel: str) -> LogTraffic | None:
         """Return a log's traffic in the last second, unless it is idle or the node is too old."""
         return self._traffic.get(node, {}).get(pchannel)
-
-    def counts_requests(self, node: str) -> bool:
-        """Return whether a node's traffic includes its requests, unlike that of older versions."""
-        return self._counts_requests.get(node, True)
 
     def is_writing(self) -> bool:
         """Return whether any node's newest status reports writes."""
@@ -407,7 +401,6 @@ class Membership:
         self._held_producers[frame.node] = frame.held_producers
         self._overloads[frame.node] = frame.overload
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
-        self._counts_requests[frame.node] = frame.counts_requests
         if frame.has_many_new_clients:
             self.crowded_ms = self._runtime.monotonic_ms()
         changed = {status.pchannel: status for status in frame.pchannels}

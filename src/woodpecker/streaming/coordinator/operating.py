@@ -20,12 +20,9 @@ from woodpecker.streaming.core.cluster import draining
 from woodpecker.streaming.core.cluster.assignment import HOLDING
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS
 from woodpecker.streaming.core.records import NodeRecord, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import PchannelStatus
-from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.ports import CONNECTION
 from woodpecker.streaming.requests import (
     ClusterState,
     DescribeCluster,
@@ -67,7 +64,6 @@ class Operations:
         self._balancer = balancer
         self._rebalancer = rebalancer
         self._examiner = examiner
-        self._waiters = draining.DrainWaiters()
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
@@ -127,8 +123,6 @@ class Operations:
     async def drain(self, request: Drain) -> NodeInfo:
         """Ask for the node's pchannels to be moved; how far that is. Raises: Refused(NOT_FOUND)."""
         await self._change(request.node, lambda record: replace(record, draining=request.draining))
-        if request.draining:
-            self._waiters.add(CONNECTION.get(), request.node, self._runtime.monotonic_ms())
         return next(one for one in await self._nodes() if one.node == request.node)
 
     async def set_policy(self, request: SetPolicy) -> Done:
@@ -156,15 +150,9 @@ class Operations:
         ]
         if not draining.is_leaving(nodes):
             return nodes
-        awaited = self._waiters.poll(CONNECTION.get(), self._runtime.monotonic_ms())
         with suppress(WoodpeckerError, TimeoutError):
             async with asyncio.timeout(JOURNALS_TIMEOUT_S):
-                journals = await self._journals()
-                # The balancer hears of a raised level only after some seconds.
-                level = self._balancer.level
-                if journals and level < JOURNALS_IN_DRAINS:
-                    level = await find_level(self._records)
-                return draining.as_told(nodes, journals, level, awaited)
+                return draining.nodes_with_journals(nodes, await self._journals())
         return draining.nodes_with_journals(nodes, None)
 
     def _node_infos(self) -> dict[str, NodeInfo]:

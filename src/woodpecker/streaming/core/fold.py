@@ -59,7 +59,7 @@ from woodpecker.streaming.core.tables.archive import (
     UncopiedTable,
 )
 from woodpecker.streaming.core.tables.base import Table
-from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, RecordPosition
+from woodpecker.streaming.core.tables.broadcasts import BroadcastTable
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
@@ -91,10 +91,7 @@ from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 from woodpecker.streaming.core.txn import records as txn_records
 from woodpecker.streaming.core.values import GrowthCut
 
-# Releases up to 0.2.0 exported it under this name.
-Place = RecordPosition
-
-__all__ = ["Fold", "Mismatch", "Place", "Result", "Session", "Txn", "TxnOutcome", "Vchannel"]
+__all__ = ["Fold", "Mismatch", "Result", "Session", "Txn", "TxnOutcome", "Vchannel"]
 
 # A row of these tables can serve several channels, so both sides of a split may keep it.
 SHARED_TABLES = ("sessions", "archive_objects")

@@ -2,8 +2,7 @@
 
 A request that cannot be done raises ``Refused``.
 
-Each module has the requests of one subject. The names below are also offered here, which is where
-the pickles of earlier releases look for them.
+Each module has the requests of one subject. The names below are also offered here.
 """
 
 from woodpecker.streaming.requests.base import Done, Request

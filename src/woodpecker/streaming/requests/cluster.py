@@ -321,7 +321,6 @@ class Reach(Request["Reached"]):
     """-> Reached. Whether the process that is asked reaches the one at ``address``; "": whether it is there itself.
 
     ``sender``, ``features_max``: the address and the feature level of the process that asks.
-    Versions before 0.2.0 send neither.
     ``listen``: respond only after a few seconds, with the older processes that asked meanwhile.
     """
 
@@ -336,8 +335,7 @@ class Reached:
     """``is_there``: somebody answers at that address, which is on record as a node's or the coordinator's.
 
     ``leads``: the process that is asked is the coordinator.
-    ``older``: for ``listen``, the senders with a lower level than the request's. "" stands for
-    those that gave no address.
+    ``older``: for ``listen``, the senders with a lower level than the request's.
     """
 
     is_there: bool

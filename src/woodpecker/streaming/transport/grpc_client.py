@@ -335,7 +335,7 @@ class GrpcEndpoint:
             left_ms = timeout_ms - (self._dialer.runtime.monotonic_ms() - start_ms)
             call = unary(
                 message,
-                metadata=identity.headers(self.address, method.path, token),
+                metadata=identity.headers(method.path, token),
                 timeout=max(left_ms, 1) / 1000,
             )
             reply = await keep_after_fork(call)
@@ -349,8 +349,6 @@ class GrpcEndpoint:
                     and not self._dialer.is_closed
                 ):
                     return await self._call(channel, request, timeout_ms, may_renew=False)
-            elif identity.is_to_try_again(self.address, error):
-                return await self.call(request, timeout_ms=timeout_ms)
             raise Refused(refusal_of(error, what)) from error
         except asyncio.CancelledError:
             task = asyncio.current_task()
@@ -457,7 +455,7 @@ class GrpcStream:
             self.cut()
             return
         open_stream: Any = channel.stream_stream(method.path)
-        headers = self._identity.headers(self.address, method.path, self.token)
+        headers = self._identity.headers(method.path, self.token)
         self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
         least_bytes = LEAST_FRAME_BYTES.get(method.path, 0)
         route = self._route = grpc_route.GrpcRoute(
@@ -532,7 +530,4 @@ class GrpcStream:
         if self._tokens is not None and error.code() is grpc.StatusCode.UNAUTHENTICATED:
             self._tokens.discard(self.token)
             return replace(found, reason=LOGIN_OVER) if self._tokens.is_fixed else found
-        if self._identity.is_to_try_again(self.address, error):
-            # Report a broken connection, so that the caller reconnects, which will now succeed.
-            return replace(found, kind=ErrorCode.UNKNOWN)
         return found

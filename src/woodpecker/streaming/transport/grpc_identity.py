@@ -5,18 +5,15 @@ from __future__ import annotations
 import logging
 from urllib.parse import parse_qsl, urlencode
 
-import grpc
-import grpc.aio
-
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.base.security import passes
 from woodpecker.base.security.credentials import Access
 from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
+from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of
 from woodpecker.streaming.core.access.callers import caller_of, caller_text
 from woodpecker.streaming.core.access.grants import MEMBER
-from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SESSION, SPEAKS
+from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SESSION
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -25,10 +22,6 @@ Headers = tuple[tuple[str, str], ...]
 
 class Identity:
     """The credentials of one dialer.
-
-    Servers of 73890b9 need a fixed token instead of a proof. A client sends it only over TLS, which
-    authenticates the server. A member also sends it without TLS, because it takes the addresses
-    from the service's own records.
 
     Args:
         keyring: the keys of a member's process, or None in a client.
@@ -40,50 +33,29 @@ class Identity:
         self._inner: Headers = ((INNER, "1"),) if keyring is not None else ()
         self._key = "" if keyring is not None else self._keyring.key
         self._user = [passes.user_pass(self._key)] if self._key else []
-        self._may_show_token = access.has_tls or keyring is not None
         self._passes = passes_of(self._keyring)
         self._secrets = self._keyring.all
-        self._old: dict[str, None] = {}  # addresses of servers that want the token
         self._session = ""
 
-    def headers(self, address: str, path: str, oauth_token: str = "") -> Headers:
-        """Return the headers of one call to ``address``."""
+    def headers(self, path: str, oauth_token: str = "") -> Headers:
+        """Return the headers of one call."""
         if oauth_token:
             self._session = self._session or self._runtime.token()
             return (HEADER, BEARER + oauth_token), (SESSION, self._session)
-        own, caller = self._own_headers(address, path), ON_BEHALF.get()
+        own, caller = self._own_headers(path), ON_BEHALF.get()
         return own if caller is None else (*own, (FOR, _encode_caller(caller)))
 
-    def _own_headers(self, address: str, path: str) -> Headers:
+    def _own_headers(self, path: str) -> Headers:
         secrets = self._keyring.all
         if secrets != self._secrets:
             self._secrets, self._passes = secrets, passes_of(self._keyring)
         if self._key and (key := self._keyring.key) != self._key:
             self._key, self._user = key, _passes_of_user(key, self._user)
-        if address in self._old and secrets and not self._user:
-            return ((HEADER, BEARER + token_of(secrets[0])), *self._inner)
         shown = self._user or self._passes
         if not shown:
             return self._inner
         text = passes.header(shown, path, self._runtime.now_us() // 1000)
         return ((HEADER, text), *self._inner)
-
-    def is_to_try_again(self, address: str, error: grpc.aio.AioRpcError) -> bool:
-        """Return whether a server refused only because it needs the token, and remember that."""
-        if error.code() is not grpc.StatusCode.UNAUTHENTICATED or address in self._old:
-            return False
-        speaks = any(name == SPEAKS for name, _ in error.trailing_metadata() or ())
-        if speaks or self._user or not self._secrets:
-            return False
-        if not self._may_show_token:
-            _log.warning(
-                "%s runs an older version that does not support proofs, and the token itself is sent only over TLS: "
-                "update the servers first",
-                address,
-            )
-            return False
-        self._old[address] = None
-        return True
 
 
 def _encode_caller(caller: Principal) -> str:

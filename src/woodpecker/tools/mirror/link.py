@@ -26,7 +26,7 @@ from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.topics.values import NAME_RULE, is_name
 from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
-from woodpecker.streaming.client.modes import mode_problem
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
 from woodpecker.streaming.core.mirror import health
@@ -40,6 +40,7 @@ from woodpecker.streaming.core.mirror.source import (
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import MirroredPartition
+from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.tools.mirror.core.rules import (
     HALF_REVERTED,
     NOT_A_MIRROR,
@@ -101,8 +102,10 @@ class Link:
 
     async def check_mode(self, settings: CopiedSettings) -> None:
         """Check that a new copy can have its mode. Raises: InvalidRequest, Unavailable."""
-        mode = settings.values.get(MODE)
-        if mode and (problem := await mode_problem(self.mirrors.environment, mode)):
+        if not (mode := settings.values.get(MODE)):
+            return
+        env, request = self.mirrors.environment, CheckMode(mode=mode.strip().lower())
+        if problem := (await ask_coordinator(env, request, "check the mode")).problem:
             raise InvalidRequest(
                 f"it has {MODE}={mode}, which only `mirror run --no-modes` leaves out, and {problem}"
             )

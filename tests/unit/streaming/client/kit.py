@@ -340,7 +340,9 @@ class Node:
             stop = service.tail
         has_stop = wish.stop.form is not EndForm.NEVER
         await service.point(stream)
-        await stream.send(frames.Started(consumer=number, position=begin, tail=service.tail))
+        await stream.send(
+            frames.Started(consumer=number, position=begin, tail=service.tail, marks_ends=True)
+        )
         told = begin
         at = 0
         while True:

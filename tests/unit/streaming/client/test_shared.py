@@ -20,9 +20,7 @@ from woodpecker.streaming import StreamingClient, Where
 from woodpecker.streaming.client.queues.worker import Worker
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.queues import rules as queue_rules
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.queues.work_stream import ranges_of
-from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import Move
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -446,18 +444,6 @@ async def test_a_worker_counts_as_a_consumer():
         await fill(channel, 1)
         async with second:
             assert (await anext(second)).payload == b"0"
-
-
-@on_virtual_time
-async def test_a_member_of_an_older_version_leads_to_the_advice_to_upgrade(monkeypatch):
-    async def unknown(*_):
-        # This is what gRPC answers for a method that the server does not have.
-        raise Refused(Refusal(kind=ErrorCode.INVALID, message="UNIMPLEMENTED: Method not found!"))
-
-    async with a_channel() as (_, channel):
-        monkeypatch.setattr(StreamingNode, "handle", unknown)
-        with pytest.raises(InvalidRequest, match="cluster upgrade"):
-            await worker(channel).open()
 
 
 def test_offsets_become_ranges():

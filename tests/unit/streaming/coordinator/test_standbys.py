@@ -9,7 +9,6 @@ from woodpecker.errors import Unavailable
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.reachability import ReachabilityProbe
-from woodpecker.streaming.requests import Reach
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -32,9 +31,9 @@ async def test_an_older_standby_is_seen_for_as_long_as_it_lives(url):
     assert await command.older_standbys("c1:1") == ()
     second, third = (world.coordinators[name]._probe for name in ("c2", "c3"))
     second._probe = replace(second._probe, features_max=LEVEL - 1)
-    third._probe = Reach()  # as the releases before 0.2.0 send it
+    third._probe = replace(third._probe, features_max=LEVEL - 1)
     for _ in range(10):
-        assert await command.older_standbys("c1:1") == ("", "c2:1")
+        assert await command.older_standbys("c1:1") == ("c2:1", "c3:1")
     await world.kill_coordinator("c3")
     assert await command.older_standbys("c1:1") == ("c2:1",)
     await world.kill_coordinator("c2")

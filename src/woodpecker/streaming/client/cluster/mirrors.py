@@ -14,7 +14,6 @@ from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.connection.failures import as_error
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.core.groups.records import Committed, home_of
 from woodpecker.streaming.core.mirror.source import MirrorSource, source_of
 from woodpecker.streaming.core.records import partition_name
@@ -87,9 +86,6 @@ class Mirrors:
             InvalidRequest: the store's feature level is too low, or a permission is missing.
         """
         what = f"create the mirror of {request.name!r}"
-        # A server from before mirrors refuses this, but would create an ordinary topic.
-        await ask_owner(self._env, "p0", DescribeMirrored(pchannel="p0"), what)
-        await check_understood(self._env, request)
         attributes = (*request.attributes, *source.attributes)
         request = replace(request, attributes=attributes, exist_ok=True)
         topic = await ask_coordinator(self._env, request, what, changes=True)

@@ -17,7 +17,7 @@ from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_ow
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
-from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS, NEEDS_UPGRADE
+from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CreateChannel
@@ -155,7 +155,7 @@ async def _inherit(
 async def open_added(
     env: Environment, first: ChannelInfo, added: Sequence[ChannelInfo], name: str
 ) -> None:
-    """Make sure that added partitions have the subscription, which older coordinators do not."""
+    """Make sure that added partitions have the subscription."""
     request = OpenShared(pchannel="", vcid=0, name=name)
     try:
         await open_all(env, added, request)
@@ -205,10 +205,4 @@ async def _open_with_target(
 async def _open(env: Environment, info: ChannelInfo, request: OpenShared) -> SharedState:
     addressed = replace(request, pchannel=info.pchannel, vcid=info.vcid)
     what = f"subscription {request.name!r}"
-    try:
-        return await ask_owner(env, info.pchannel, addressed, what, changes=True)
-    except InvalidRequest as error:
-        # A member of an older version does not know this request.
-        if "UNIMPLEMENTED" in str(error):
-            raise InvalidRequest(f"{what}: {NEEDS_UPGRADE}") from error
-        raise
+    return await ask_owner(env, info.pchannel, addressed, what, changes=True)

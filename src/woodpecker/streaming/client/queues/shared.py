@@ -49,7 +49,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.work_frames import OpenShared
 
 UPKEEP_MS = 5_000.0
-# Coordinators of earlier versions announce no growth, and read the store for each search.
+# Growth is announced, so a search only makes up for an announcement that was missed.
 UPKEEPS_PER_SEARCH = 6
 LEAVE_S = 5.0  # how long ``close`` waits for a leader when no acknowledgement depends on it
 

@@ -7,11 +7,9 @@ from dataclasses import replace
 from typing import Literal
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.requests import QueueReport
 
 
-@loads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueState:
     """The state of a shared subscription, in one partition or in all of them together.

@@ -12,7 +12,6 @@ from woodpecker.streaming.client.connection.receiving_lane import ReceivingLane
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, share_of
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.frames import (
     AskProgress,
@@ -46,7 +45,6 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
 
     def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         super().__init__(env, pchannel, group)
-        self._checks_vcids = False
         self._asks_progress = False
 
     def open(self, asked: Asked, credit_bytes: int | None) -> Consumer:
@@ -84,9 +82,7 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
 
     async def _talk(self, stream: Stream[ConsumeUp, ConsumeDown], entry: MapEntry) -> None:
         hello = partial(ConsumeHello, instance=self._env.instance)
-        ready = await greet(self._env, stream, entry, hello, ConsumeReady)
-        # An older leader checks no origins, and cannot tell what a restored channel is a copy of.
-        self._checks_vcids = not ready.checks_origins and not is_restored(self._pchannel)
+        await greet(self._env, stream, entry, hello, ConsumeReady)
         await self._exchange(stream, entry)
 
     async def _send(self, stream: Stream[ConsumeUp, ConsumeDown]) -> None:
@@ -111,7 +107,7 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
             number = next(iter(self._dirty))
             del self._dirty[number]
             consumer = self._readers[number]
-            if consumer.is_over or (self._checks_vcids and consumer.refuse_foreign()):
+            if consumer.is_over:
                 continue
             if consumer.is_on:
                 size_bytes = consumer.due_credit()

@@ -155,10 +155,10 @@ class Consumer:
 
     def on_started(self, frame: Started) -> None:
         """Delivery begins."""
-        if self._asked.is_strict and not frame.marks_ends:
+        if not frame.marks_ends:
             text = (
                 f"the leader of channel {self._asked.channel!r} runs version 0.5.0 or older, which "
-                "does not say where a transaction ends: upgrade all members first"
+                "this client cannot read from: upgrade all members first"
             )
             self.end(InvalidRequest(text))
             return
@@ -182,14 +182,6 @@ class Consumer:
             self.first = frame.position
             self.has_begun.set()
             self._reach(frame.position)
-
-    def refuse_foreign(self) -> bool:
-        """End if a given position has another vcid, for a leader that does not check that [C802]."""
-        asked = self._asked
-        for origin in (asked.start.origin, asked.stop.origin) if self.next is None else ():
-            if origin is not None and origin.vcid not in (0, asked.vcid):
-                self.end(ForeignPosition(origin.differs_from(asked.channel), earliest=-1))
-        return self.is_over
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""

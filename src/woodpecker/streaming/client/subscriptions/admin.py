@@ -14,7 +14,6 @@ from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.client.queues.state import QueueState, state_of
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
@@ -49,7 +48,6 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 RESET_TRIES = 5
 
 
-@loads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionState:
     """The state of a subscription in one partition, as returned by ``Channel.subscriptions``.
@@ -142,8 +140,8 @@ class SubscriptionAdmin:
         return (await ask_owner(self._env, info.pchannel, request, self._what)).queues
 
     async def _queues_if_served(self, name: str, *, locate: bool) -> Sequence[QueueReport]:
-        # An older server refuses the request, and has no queues. A missing permission shows in the
-        # request for ordinary subscriptions that every caller makes too.
+        # A missing permission shows in the request for ordinary subscriptions that every caller
+        # makes too.
         with suppress(InvalidRequest):
             return await self.queues(name, locate=locate)
         return ()

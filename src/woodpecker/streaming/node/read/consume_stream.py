@@ -78,7 +78,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         instance: str = "",
     ) -> None:
         super().__init__(leader, stream, "Consume")
-        # An older client does not say which of the streams are its own, so each counts singly.
+        # If a client does not say which of the streams are its own, each counts singly.
         self._program = instance or object()
         # The frames of any other client may be limited to gRPC's default of 4 MiB [C800].
         self._takes_large_frames = bool(instance) and not instance.startswith(_FOREIGN)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Collection
 
+from woodpecker.base.text import encoding_of
 from woodpecker.errors import InvalidRequest
 
 _ENTRY = re.compile(r"([A-Za-z][\w.-]*)\s*[=:]\s*(.*)|([a-z]+(?:\.[a-z]+)+)\s+(.*)")
@@ -59,9 +59,9 @@ def parse_jaas(text: str) -> tuple[str, dict[str, str]]:
 
 
 def _decoded(data: bytes) -> str:
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    encoding, mark_bytes = encoding_of(data)
     try:
-        return data.decode("utf-16" if is_wide else "utf-8-sig")
+        return data[mark_bytes:].decode(encoding)
     except UnicodeDecodeError:
         # This is the encoding that Java assumes.
         return data.decode("latin-1")
