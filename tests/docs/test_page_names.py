@@ -16,7 +16,7 @@ RELEASED_NAMES = {
     "mirror-running": "running", "mirror-sources": "Sources", "mirror-undo": "back",
     "modes": "Modes", "monitoring": "monitoring", "operations": "members",
     "other-languages": "languages", "performance": "Performance", "protocol": "Protocol",
-    "queues": "queues", "recovery": "restore", "reference": "Python", "retention": "Retention",
+    "queues": "queues", "recovery": "restore", "python": "Python", "retention": "Retention",
     "schemas": "schema", "security": "permissions", "spark": "Spark", "stores": "Stores",
     "systems": "systems", "tables": "Tables", "test-broker": "broker",
     "transactions": "transactions", "tutorial": "Tutorial", "upgrading": "Upgrade",

@@ -158,7 +158,7 @@ def documented() -> dict[str, Any]:
     ``--help`` shows all commands and flags, and the manual includes openapi.json and the .proto files.
     """
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    text = "\n".join(one.read_text(encoding="utf-8") for one in pages if one.name != "versions.md")
+    text = "\n".join(one.read_text(encoding="utf-8") for one in pages)
     code = "\n".join(re.findall(r"```.*?```|`[^`\n]+`|^#+ [\w.]+$", text, re.DOTALL | re.MULTILINE))
     words, calls = set(re.findall(r"\w+", code)), set(re.findall(r"(\w+)\(", code))
     found = interface()
