@@ -8,7 +8,7 @@ import pytest
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
-from woodpecker.cli.channel import offset_counts, sizes
+from woodpecker.cli.channel import sizes
 from woodpecker.cli.common.output import bytes_text
 from woodpecker.errors import InvalidRequest
 
@@ -68,5 +68,5 @@ def test_a_client_that_is_not_told_the_ends_gets_a_lower_bound(cli, monkeypatch)
         raise InvalidRequest("not served here")
 
     fill(cli, "hidden")
-    monkeypatch.setattr(offset_counts, "_ends", refuse)
+    monkeypatch.setattr(sizes, "_ends", refuse)
     assert row_of(cli, "hidden").startswith("hidden at least ")

@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
-from woodpecker.base.runtime.waves import in_waves
-from woodpecker.cli.channel.offset_counts import count_offsets
+from woodpecker.base.runtime.waves import in_pool, in_waves
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin, with_streaming
-from woodpecker.errors import NotFound
+from woodpecker.errors import NotFound, WoodpeckerError
 
 if TYPE_CHECKING:
+    from woodpecker.streaming.client.channel import Channel as OpenChannel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import Channel, ReadPoint
@@ -25,6 +25,10 @@ PARTITIONS_AT_ONCE = 256
 # Counts have a time limit, so few large channels are counted together, but many small ones.
 LARGE_AT_ONCE, SMALL_BYTES = 8, 16 << 10
 RATE_OVER_S = 60
+
+OFFSETS_AT_ONCE = 16
+# Only the first message is needed, so the server should not read far ahead.
+CREDIT_BYTES = 64 << 10
 
 
 async def read_points(
@@ -103,7 +107,7 @@ async def _counted(
     is_exact, offsets, recent = whole.is_exact and newest.is_exact, None, newest.messages
     # A small channel runs out of time only if reading is slow, and offsets need reading too.
     is_large = not is_exact and facts["stored_bytes"] > SMALL_BYTES
-    if by_offsets and is_large and (found := await count_offsets(client, channel, newest_from)):
+    if by_offsets and is_large and (found := await _count_offsets(client, channel, newest_from)):
         offsets, recent = found
     return {
         **facts,
@@ -125,3 +129,51 @@ def _row(facts: dict[str, Any]) -> tuple[str, ...]:
     bound = "" if facts["is_exact"] else "at least "
     size = bytes_text(facts["bytes"])
     return facts["name"], f"{bound}{facts['messages']}", bound + size, bound + rate, stored
+
+
+async def _count_offsets(
+    client: StreamingClient, channel: OpenChannel, since: datetime
+) -> tuple[int, int] | None:
+    """Return how many offsets a channel keeps, and how many of them it got since a time.
+
+    Unlike a count of its messages, this takes no longer for a large channel.
+    Returns None if the service does not tell this client, or some messages have no offsets.
+    """
+    parts = [channel.partition(number) for number in range(channel.partitions)]
+    try:
+        starts = await in_pool(lambda one: _first(one, "earliest"), parts, OFFSETS_AT_ONCE)
+        recent = await in_pool(lambda one: _first(one, since), parts, OFFSETS_AT_ONCE)
+        # The ends are read last, so that none lies before a start.
+        ends = await _ends(client, parts)
+    except (WoodpeckerError, LookupError):
+        return None
+
+    def up_to_ends(firsts: list[int | None]) -> int:
+        return sum(end - one for one, end in zip(firsts, ends, strict=True) if one is not None)
+
+    return up_to_ends(starts), up_to_ends(recent)
+
+
+async def _first(part: OpenChannel, start: datetime | Literal["earliest"]) -> int | None:
+    """Return the offset of the first message from ``start`` on, or None if there is no message."""
+    async with part.consume(start, end="tail", credit_bytes=CREDIT_BYTES) as messages:
+        async for message in messages:
+            if message.offset is None:
+                raise LookupError(f"the messages of {part.name!r} have no offsets")
+            return message.offset
+    return None
+
+
+async def _ends(client: StreamingClient, parts: list[OpenChannel]) -> list[int]:
+    """Return the offset of each partition's next message. Raises: KeyError: a log has none."""
+    from woodpecker.streaming.client.connection.calls import ask_owner
+    from woodpecker.streaming.requests.groups import ListEnds
+
+    ends: dict[int, int] = {}
+    for part in sorted(parts, key=lambda one: one.vcid):
+        # One answer usually covers all partitions in that log.
+        if part.vcid not in ends:
+            request = ListEnds(pchannel=part.pchannel, after=part.vcid - 1)
+            page = await ask_owner(client.environment, part.pchannel, request, "count messages")
+            ends.update(zip(page.vcids, page.ends, strict=True))
+    return [ends[part.vcid] for part in parts]

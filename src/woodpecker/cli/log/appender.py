@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
@@ -18,10 +18,11 @@ from woodpecker.cli.common.opening import open_log
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.progress import ProgressBar
 from woodpecker.cli.common.sources import Source
-from woodpecker.cli.log.timestamps import ChangedTimestamps
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.log.client import Client
+from woodpecker.log.entry import NO_TIME, Entry
 from woodpecker.log.rules.register import KEPT_RESULTS
+from woodpecker.log.rules.timestamps import stamp
 from woodpecker.log.write.queue import MAX_BATCH_ENTRIES
 from woodpecker.log.write.writer import LogWriter
 
@@ -63,7 +64,7 @@ class InputAppender:
     """
 
     def __init__(
-        self, writer: LogWriter, *, by_session: bool, timestamps: ChangedTimestamps | None = None
+        self, writer: LogWriter, *, by_session: bool, timestamps: _ChangedTimestamps | None = None
     ) -> None:
         self._timestamps = timestamps
         self._writer = writer
@@ -164,7 +165,7 @@ async def append_input(client: Client, request: AppendOptions) -> Appended:
         if request.form is Format.JSONL:
             manifest = await env.catalog.read(log.name, log_id=log.log_id)
             policy = manifest.options.timestamps
-            timestamps = ChangedTimestamps(policy, manifest.timestamp_us, env.runtime.now_us)
+            timestamps = _ChangedTimestamps(policy, manifest.timestamp_us, env.runtime.now_us)
         appender = InputAppender(
             writer, by_session=request.producer is not None, timestamps=timestamps
         )
@@ -209,3 +210,49 @@ def _so_far(done: Appended) -> str:
     return (
         f"appended so far: {counted(done.count, 'entry')}, seq {done.first_seq} .. {done.last_seq}"
     )
+
+
+class _ChangedTimestamps:
+    """Counts the timestamps of an input that the log's policy stores differently.
+
+    It follows the appended entries with the rule that the writer applies to them.
+    """
+
+    def __init__(self, policy: str, previous_us: int, now_us: Callable[[], int]) -> None:
+        self._policy = policy
+        self._previous_us = previous_us
+        self._now_us = now_us
+        self._raised = 0
+        self._lowered = 0
+
+    @property
+    def count(self) -> int:
+        """The number of entries whose own timestamp is not the stored one."""
+        return self._raised + self._lowered
+
+    def follow(self, entries: Sequence[bytes | Entry]) -> None:
+        """Take in the next batch. Raises: InvalidRequest: the policy refuses a timestamp."""
+        clock_us = self._now_us()
+        for entry in entries:
+            given = entry.timestamp_us if isinstance(entry, Entry) else NO_TIME
+            self._previous_us = stored = stamp(
+                self._policy,
+                previous_us=self._previous_us,
+                supplied_us=None if given == NO_TIME else given,
+                clock_us=clock_us,
+            )
+            if given != NO_TIME:
+                self._raised += stored > given
+                self._lowered += stored < given
+
+    def explain(self) -> str:
+        """Say how many were changed and why."""
+        changed = f"changed {counted(self.count, 'timestamp')}"
+        if self._policy == "arrival":
+            return f"{changed}: this log has --timestamps arrival, which stores the time of arrival"
+        raised = f"raised {self._raised} to that of the entry before, since time never goes back in a log"
+        lowered = f"lowered {self._lowered} to one hour from now, and no later entry will get an earlier time"
+        reasons = [
+            text for text, count in ((raised, self._raised), (lowered, self._lowered)) if count
+        ]
+        return f"{changed}: {'; '.join(reasons)}. A log with --timestamps exact changes none"

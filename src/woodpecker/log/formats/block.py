@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise
+from struct import Struct
 
 from woodpecker.errors import Corrupt
 from woodpecker.log.formats import columns
@@ -32,7 +33,6 @@ from woodpecker.log.formats.header import (
     verify_digest,
 )
 from woodpecker.log.formats.packing import Allocate, PackedBlock, pack, pack_one
-from woodpecker.log.formats.splitting import split
 from woodpecker.log.rules.batcher import BatchMark
 from woodpecker.log.rules.register import BlockFacts, Control, ProducerBatch
 
@@ -54,6 +54,9 @@ __all__ = [
     "parse_header",
     "verify_digest",
 ]
+
+_UNIFORM_STEP = 64  # entries per unpacking step: long enough to be fast, short enough to compile
+_LARGE_BYTES = 4 << 10  # mean size from which one copy per entry beats copying all of them first
 
 
 class Block:
@@ -137,7 +140,7 @@ class Block:
             return self._payloads[index:]
         lengths = self.lengths
         start = self.header.payloads_at + sum(lengths[:index])
-        return split(self.body[start:], lengths[index:])
+        return _split(self.body[start:], lengths[index:])
 
     def views_from(self, index: int) -> list[memoryview]:
         """As ``payloads_from`` without a copy: the views keep the block's buffer alive."""
@@ -263,3 +266,28 @@ class Block:
                 found[flag] = data.take(data.u32())
         data.done()
         return found
+
+
+def _split(data: memoryview, lengths: array[int]) -> list[bytes]:
+    """Cut ``data`` into pieces of the given lengths, which add up to its own.
+
+    It uses the method that was measured to be fastest for their sizes.
+    """
+    count = len(lengths)
+    if not count:
+        return []
+    if lengths[0] and lengths.count(lengths[0]) == count:
+        return _split_uniform(data, lengths[0], count)
+    ends = list(accumulate(lengths, initial=0))
+    if len(data) >= _LARGE_BYTES * count:
+        return [bytes(data[start:end]) for start, end in pairwise(ends)]
+    joined = bytes(data)
+    return [joined[start:end] for start, end in pairwise(ends)]
+
+
+def _split_uniform(data: memoryview, size: int, count: int) -> list[bytes]:
+    whole = count - count % _UNIFORM_STEP
+    steps = Struct(f"{size}s" * _UNIFORM_STEP).iter_unpack(data[: whole * size])
+    pieces: list[bytes] = list(chain.from_iterable(steps))
+    pieces.extend(Struct(f"{size}s" * (count - whole)).unpack(data[whole * size :]))
+    return pieces

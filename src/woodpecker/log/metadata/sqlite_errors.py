@@ -17,7 +17,6 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
-from woodpecker.log.metadata.sqlite_locks import lock_holders
 from woodpecker.log.rules.store_errors import StoreRefused
 
 LOCKED = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL)
@@ -27,6 +26,8 @@ NO_RIGHTS = (
     sqlite3.SQLITE_PERM,
     sqlite3.SQLITE_AUTH,
 )
+
+PROC = Path("/proc")
 
 
 @contextmanager
@@ -53,7 +54,7 @@ def map_error(error: sqlite3.Error, path: Path, *, writes: bool) -> WoodpeckerEr
     code = extended & 0xFF
     if code in LOCKED:
         return Unavailable(
-            f"the metadata database {path} is locked by {lock_holders(path)}; "
+            f"the metadata database {path} is locked by {_lock_holders(path)}; "
             "nothing was changed; continue or end that process, then try again"
         )
     if code == sqlite3.SQLITE_FULL or extended == sqlite3.SQLITE_IOERR_SHMSIZE:
@@ -125,3 +126,41 @@ def _no_rights(path: Path, error: Exception) -> StoreRefused:
         f"the metadata database {path} cannot be opened or written ({error}); the file and its "
         "directory must be writable for this user (or open the store with read_only=True)"
     )
+
+
+def _lock_holders(database: Path) -> str:
+    """Name the processes that hold a write lock on the database, as far as the system tells.
+
+    The error can then say whom to look at.
+    Linux shows locks in ``/proc/locks`` (proc(5)): by inode, with the holder's pid in our namespace.
+    """
+    inodes = set(_inodes(database))
+    try:
+        lines = (PROC / "locks").read_text().splitlines()
+    except OSError:
+        lines = []
+    holders = []
+    for line in lines:
+        fields = line.split()
+        if len(fields) == 8 and fields[3] == "WRITE" and fields[5].rpartition(":")[2] in inodes:
+            holders.append(_describe(fields[4]))
+    return ", ".join(sorted(set(holders))) or "another process"
+
+
+def _inodes(database: Path) -> Iterator[str]:
+    for path in (database, database.with_name(database.name + "-shm")):
+        try:
+            yield str(path.stat().st_ino)
+        except OSError:
+            continue
+
+
+def _describe(pid: str) -> str:
+    if not pid.isdecimal() or pid == "0":
+        return "a process of another container"
+    try:
+        name, _, rest = (PROC / pid / "stat").read_text().partition("(")[2].rpartition(")")
+    except OSError:
+        return f"process {pid}"
+    stopped = ", stopped" if rest.split()[:1] in (["T"], ["t"]) else ""
+    return f"process {pid} ({name}{stopped})"
