@@ -7,11 +7,9 @@ from tests.unit.kafka.service_kit import TOPIC, a_store, service_on
 from tests.unit.tools.backup.kit import back_up, read, restored, send
 
 import woodpecker as wp
-from woodpecker.kafka.topics.topic_settings import INACTIVE, caveats_of
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.coordinator import policies
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.records import Features
@@ -95,16 +93,6 @@ async def test_it_is_refused_while_an_older_coordinator_could_lead():
                 await service.native.alter_channel("t", protected="yes")
             await raise_level(records)
             assert (await service.native.alter_channel("t", protected=True)).protected
-
-
-@on_virtual_time
-async def test_an_older_coordinator_that_only_stores_it_is_noticed(monkeypatch):
-    monkeypatch.setattr(policies, "activated", lambda given, _: given)
-    async with a_store() as store, service_on(store) as service:
-        with pytest.raises(wp.InvalidRequest, match="too old to apply protected"):
-            await service.native.create_channel("t", protected=True)
-        channel = await service.native.open_channel("t")
-        assert (channel.protected, caveats_of(channel._info)) == (False, {PROTECTED: INACTIVE})
 
 
 def test_a_mirror_keeps_the_protection_that_it_was_given_here():

@@ -31,7 +31,6 @@ from woodpecker.streaming.client.options import checked_timeout_ms
 from woodpecker.streaming.client.policy import (
     Compaction,
     as_attributes,
-    check_applied,
     checked_amount,
     mode_in,
     protection_in,
@@ -219,8 +218,6 @@ class StreamingClient:
             if exist_ok and topic_if_first(name):
                 return await self.open_channel(name)
             raise
-        if not exist_ok:
-            check_applied(info, compact, retention_bytes, protected=protected)
         return self._handle(name, await partitions_of(self._env, info), announcements)
 
     async def create_channels(
@@ -344,7 +341,6 @@ class StreamingClient:
             )
         except OutcomeUnknown as error:
             raise Unconfirmed(str(error)) from error
-        check_applied(info, compact, retention_bytes, protected=protected)
         found = await partitions_of(self._env, info)
         if partitions is not None:
             self._layouts.extend(found)

@@ -6,7 +6,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.channels import topic_policy
 from woodpecker.streaming.core.channels.modes import CHOICES, MODE, MODES
-from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected
+from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, PREFIX, Attributes
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
@@ -94,22 +94,3 @@ def compaction_of(info: ChannelInfo) -> Compaction | None:
         min_dirty_ratio=policy.min_dirty_ratio,
         delete_retention_ms=policy.delete_retention_ms,
     )
-
-
-def check_applied(
-    info: ChannelInfo, compact: object, retention_bytes: int | None, *, protected: bool | None
-) -> None:
-    """Raise InvalidRequest if the coordinator is so old that it ignored an option."""
-    if info.settings_withheld:
-        return
-    policy = topic_policy.policy_of(info.attributes)
-    ignored = {
-        "compact": compact and not policy.compact,
-        "retention_bytes": retention_bytes and policy.retention_bytes is None,
-        "protected": protected and not is_protected(info.attributes),
-    }
-    if name := next(filter(ignored.get, ignored), None):
-        raise InvalidRequest(
-            f"channel {info.name!r} exists, but the service is too old to apply {name}: upgrade its "
-            "members, run `woodpecker cluster upgrade`, and alter the channel"
-        )

@@ -23,7 +23,6 @@ class Broadcast(Request["BroadcastInfo"]):
     payload: bytes
     type: str = ""
     resources: Sequence[str] = ()
-    # Older servers may drop these two, since they neither remove keys nor show them to consumers.
     generated_key_s: int = 0  # the client has made the key up, and needs it for this long
     user_prefix: str = ""  # what the server has put before the caller's key
 

@@ -11,7 +11,7 @@ The call stays open, because it identifies the client. If either connection brea
 closed too.
 
 gRPC does not reveal the size of a frame before it has all of it in memory. A client therefore sends
-``COMING`` with the size before a large frame. Older servers ignore that as an unknown frame.
+``COMING`` with the size before a large frame.
 """
 
 from __future__ import annotations

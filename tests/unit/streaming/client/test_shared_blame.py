@@ -5,16 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
-from msgspec import structs
 from tests.unit.streaming.client.test_shared import a_channel, a_town, drain, fill, worker
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES
 
 import woodpecker as wp
-from woodpecker.streaming.client.queues.worker import Worker
-from woodpecker.streaming.work_frames import Join, Settle
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -210,40 +206,3 @@ async def test_jobs_pass_one_that_keeps_timing_out_beside_a_long_job(limit, part
         await work(24)
         assert done == set(range(2, 22))
         assert (await channel.describe_queue("w")).dead == bool(limit)
-
-
-@pytest.fixture
-def older_frames(monkeypatch):
-    """Leave out the fields that clients did not have before they reported what they run."""
-    frames, on_jobs = Worker.frames, Worker.on_jobs
-
-    def older(frame):
-        if isinstance(frame, Settle):
-            return structs.replace(frame, is_closing=False, has_crashed=False)
-        return replace(frame, reports_running=False) if isinstance(frame, Join) else frame
-
-    def send(self, now_ms):
-        return [*map(older, frames(self, now_ms))]
-
-    def receive(self, frame, now_ms):
-        on_jobs(self, structs.replace(frame, suspects=(), max_deliveries=0), now_ms)
-
-    monkeypatch.setattr(Worker, "frames", send)
-    monkeypatch.setattr(Worker, "on_jobs", receive)
-
-
-@on_virtual_time
-async def test_the_close_of_an_older_client_is_not_taken_for_its_programs_nack(older_frames):
-    async def program():
-        async with worker(channel, max_deliveries=3) as jobs:
-            while batch := await jobs.take(timeout_s=3):
-                if any(message.payload == b"4" for message in batch):
-                    raise Crash
-                await jobs.ack(batch)
-
-    async with a_channel(10) as (_, channel):
-        assert (await restart(program), await dead_of(channel)) == (3, 1)
-        await fill(channel, 1)
-        async with worker(channel, max_deliveries=1) as jobs:
-            await jobs.nack(await anext(jobs))
-        assert await dead_of(channel) == 2

@@ -40,34 +40,6 @@ FEED_US = 150  # the time of a delivery on the event loop, and of its acknowledg
 _OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running
 
 
-class _CloseDetector:
-    """Recognizes the NACK with which an older Python client returns its messages when it closes.
-
-    That client does not set ``Settle.is_closing``. However, it lowers its total to 0 only when it
-    closes, and it counts every ACK, NACK and REJECT in ``Settle.number`` except for that one.
-    """
-
-    def __init__(self) -> None:
-        self._loss: Loss | None = None
-        self._number = 0
-
-    def note_demand(self, total: int, *, previous: int, sent: int) -> None:
-        """Take note of a new total."""
-        if total or not sent:
-            self._loss = None
-        else:
-            # If it had withdrawn its credit too late, its program never saw the newest messages.
-            self._loss = Loss.CLOSED if previous < sent else Loss.CRASHED
-
-    def loss_of(self, frame: work_frames.Settle) -> Loss | None:
-        """Take note of a frame. Return None unless it returns messages because of a close."""
-        # A nack of the program can share its frame with the messages that the close returns.
-        is_own = frame.number > self._number and len(frame.offsets) == 1
-        is_counted = frame.disposition not in (Disposition.EXTEND, Disposition.RELEASE)
-        self._number = frame.number or self._number + is_counted
-        return None if is_own or frame.delay_ms or frame.reason else self._loss
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Seat:
     """The state of one worker on the stream."""
@@ -80,13 +52,6 @@ class _Seat:
     asked: int = 0  # the number of its newest Settle that wants an answer
     left_bytes: int = 0  # of its burst
     credit_timer: asyncio.TimerHandle | None = None  # set while new credit waits
-    close_detector: _CloseDetector | None = None
-
-    def demand(self, total: int) -> None:
-        """Take a new total."""
-        if self.close_detector is not None:
-            self.close_detector.note_demand(total, previous=self.total, sent=self.sent)
-        self.total = total
 
     def stop_timer(self) -> None:
         """Cancel the timer of the waiting credit, if there is one."""
@@ -94,12 +59,12 @@ class _Seat:
             self.credit_timer.cancel()
             self.credit_timer = None
 
-    def loss_of(self, frame: work_frames.Settle) -> Loss | None:
-        """Return how the program ended, if the frame returns messages that it left unfinished."""
-        loss = self.close_detector.loss_of(frame) if self.close_detector else None
-        if frame.is_closing:
-            loss = Loss.CRASHED if frame.has_crashed else Loss.CLOSED
-        return loss if frame.disposition is Disposition.NACK else None
+
+def _loss_of(frame: work_frames.Settle) -> Loss | None:
+    """Return how the program ended, if the frame returns messages that it left unfinished."""
+    if not frame.is_closing or frame.disposition is not Disposition.NACK:
+        return None
+    return Loss.CRASHED if frame.has_crashed else Loss.CLOSED
 
 
 class WorkStream(ServedStream[WorkDown, WorkUp]):
@@ -160,9 +125,9 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             return
         try:
             if type(frame) is work_frames.Settle:
-                self._settle(seat, frame, ranges_of(frame.offsets), seat.loss_of(frame))
+                self._settle(seat, frame, ranges_of(frame.offsets), _loss_of(frame))
             elif type(frame) is work_frames.Demand:
-                seat.demand(frame.total)
+                seat.total = frame.total
                 self._feed(seat)
             elif type(frame) is work_frames.Running:
                 if frame.generation == seat.worker.queue.generation:
@@ -214,8 +179,6 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             return
         counted = quotas.joined(fold, frame.vcid)
         seat = self._seats[number] = _Seat(number=number, worker=worker, counted=counted)
-        if not frame.reports_running:
-            seat.close_detector = _CloseDetector()
         leader.consumers += 1
         channel = fold.vchannels.get(frame.vcid)
         await self._admit(seat, frame, channel.tick if channel else 0)
@@ -305,7 +268,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     async def _settle_in_steps(self, frame: work_frames.Settle) -> None:
         if (seat := self._seats.get(frame.worker)) is None:
             return
-        ranges, loss = ranges_of(frame.offsets), seat.loss_of(frame)
+        ranges, loss = ranges_of(frame.offsets), _loss_of(frame)
         # Only the last step asks for the confirmation and brings new credit.
         silent, done = structs.replace(frame, number=0, total=0), 0
         try:
@@ -334,7 +297,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         may_wait = frame.disposition is Disposition.ACK and frame.total > seat.total
         waits = may_wait and frame.number and seat.credit_timer is None
         if frame.total:
-            seat.demand(frame.total)
+            seat.total = frame.total
         if waits:
             loop = asyncio.get_running_loop()
             seat.credit_timer = loop.call_later(CREDIT_WAIT_S, self._feed, seat)
