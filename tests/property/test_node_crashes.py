@@ -19,13 +19,13 @@ from woodpecker.log.formats.messages import Append, Appended, Fence, RefusedRepl
 from woodpecker.log.journal.disk import UNIT_BYTES
 from woodpecker.log.journal.node import Node
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import ReplicaVerdict
+from woodpecker.log.rules.replica import CopyVerdict
 from woodpecker.testing.virtual import VirtualRuntime, run
 
 REFUSALS = (
-    ReplicaVerdict.FENCED,
-    ReplicaVerdict.GONE,
-    ReplicaVerdict.GAP,
+    CopyVerdict.FENCED,
+    CopyVerdict.GONE,
+    CopyVerdict.GAP,
 )  # GAP: behind one that found no room
 LOGS = ("aa" * 16, "bb" * 16, "cc" * 16)
 
@@ -113,7 +113,7 @@ class World:
             Fence(target=known.writer.target, name=known.writer.name, epoch=9, token="f" * 32),
         )
         if isinstance(answer, RefusedReply):
-            assert answer.verdict is ReplicaVerdict.GONE
+            assert answer.verdict is CopyVerdict.GONE
             return
         assert isinstance(answer, Voted)
         known.is_fence_acked = True
@@ -127,7 +127,7 @@ class World:
         for number in range(tip + 1, end + 1):
             answer = await known.writer.repair(node, number, end)
             if isinstance(answer, RefusedReply):
-                assert answer.verdict is ReplicaVerdict.GONE or answer.code == "overloaded"
+                assert answer.verdict is CopyVerdict.GONE or answer.code == "overloaded"
                 return
             known.repaired = number
             known.acked = max(known.acked, number)
@@ -178,7 +178,7 @@ class World:
             else (None, b"")
         )
         if answer is not None:
-            assert verdict(answer) is ReplicaVerdict.GONE or (self.is_harmed and is_past)
+            assert verdict(answer) is CopyVerdict.GONE or (self.is_harmed and is_past)
             return
         if segment < self.sent_floors.get(log_id, 0):
             return  # either way is right
@@ -208,11 +208,11 @@ class World:
             known.writer.digest = (
                 known.writer.blocks[-1][8:24] if known.writer.blocks else bytes(16)
             )
-            expected = {ReplicaVerdict.FENCED}
+            expected = {CopyVerdict.FENCED}
             if (
                 self.is_harmed and known.writer.incarnation in node.identity.past
             ) or self.is_harmed:
-                expected |= {ReplicaVerdict.RETIRED}
+                expected |= {CopyVerdict.RETIRED}
             assert verdict(answer) in expected, (answer, number)
 
 

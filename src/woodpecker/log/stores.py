@@ -105,11 +105,11 @@ async def written_ahead(env: Stores, manifest: Manifest, segment: Segment) -> Se
 def any_copy(env: Stores, manifest: Manifest, segment: Segment) -> BlockSource:
     """Return a source for one pass over a segment, from its replicas or else from the upload."""
     if segment.kind is Kind.QUORUM and segment.state is State.CLOSED:
-        return _ReplicasOrUpload(env, manifest, segment)
+        return _CopiesOrUpload(env, manifest, segment)
     return env.source(manifest, segment)
 
 
-class _ReplicasOrUpload:
+class _CopiesOrUpload:
     """Asks the bucket only after the replicas, so that reading does not depend on it."""
 
     def __init__(self, env: Stores, manifest: Manifest, segment: Segment) -> None:

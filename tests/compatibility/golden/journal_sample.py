@@ -25,7 +25,7 @@ from woodpecker.log.formats.journal import (
     seed_of,
 )
 from woodpecker.log.formats.journal_walk import Ask, walk
-from woodpecker.log.rules.replica import FenceMark, Replica
+from woodpecker.log.rules.replica import CopyState, FenceMark
 
 LOG_ID = HOME = "0123456789abcdef" * 2
 CURRENT = "fedcba9876543210" * 2
@@ -35,7 +35,7 @@ HEADER = FileHeader(
     first_record=1000,
 )  # fmt: skip
 FENCE = FenceMark(epoch=4, token=CURRENT, reason="another writer took over")
-COPY = Replica(
+COPY = CopyState(
     incarnation=HOME, epoch=EPOCH, fence=FENCE, is_fence_synced=True, end=17, lac=12, is_unsure=True
 )  # fmt: skip
 

@@ -23,7 +23,7 @@ from woodpecker.log.journal.disk_files import DirectoryDisk
 from woodpecker.log.journal.node import Node
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules import spares
-from woodpecker.log.rules.replica import ReplicaVerdict
+from woodpecker.log.rules.replica import CopyVerdict
 
 ROOT = Path(__file__).resolve().parents[3]
 LIVES = 12
@@ -116,12 +116,12 @@ async def check(path: Path, told: Told) -> None:
         blocks = [writer.pack(size_of(segment, n)) for n in range(6)]
         if segment < told.floor:
             answer = await ask(node, Fence(target=writer.target, name=NAME, epoch=9, token="t"))
-            assert verdict(answer) is ReplicaVerdict.GONE
+            assert verdict(answer) is CopyVerdict.GONE
         if segment < told.asked_floor:
             continue
         if segment in told.fences:
             answer, _ = await writer.append(node, writer.pack())
-            assert verdict(answer) is ReplicaVerdict.FENCED
+            assert verdict(answer) is CopyVerdict.FENCED
         answer = await ask(node, Fence(target=writer.target, name=NAME, epoch=9, token="t"))
         assert isinstance(answer, Voted)
         assert answer.tip is not None

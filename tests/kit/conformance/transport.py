@@ -48,7 +48,7 @@ from woodpecker.log.formats.messages import (
 )
 from woodpecker.log.rpc.base import Answer, Handler, Link, Responder, Server, Transport
 from woodpecker.log.rules.manifest import End
-from woodpecker.log.rules.replica import ReplicaVerdict, Target, Tip
+from woodpecker.log.rules.replica import CopyVerdict, Target, Tip
 
 TARGET = Target(log_id="1" * 32, segment_id=3, epoch=7, incarnation="2" * 32)
 TIP = Tip(number=4, end_seq=99, digest=b"d" * 16)
@@ -151,7 +151,7 @@ EXCHANGES: tuple[tuple[Request, Buffer, Reply, Buffer], ...] = (
     (GetStatus(), b"", Status(text=b"{}"), b""),
     (ListSegments(), b"", Status(text=b"[]"), b""),
     (append(5), b"block", RefusedReply(code="overloaded", text="disk full"), b""),
-    (append(5), b"", RefusedReply(code="unavailable", text="gap", verdict=ReplicaVerdict.GAP, last=4), b""),
+    (append(5), b"", RefusedReply(code="unavailable", text="gap", verdict=CopyVerdict.GAP, last=4), b""),
 )  # fmt: skip
 
 

@@ -82,9 +82,9 @@ def take_blocks_behind_the_fence() -> None:
         if copy is None or copy.fence is None:
             return on_append(me, floor, copy, target, block)
         decision = on_append(me, floor, replace(copy, fence=None), target, block)
-        if decision.replica is None:
+        if decision.state is None:
             return decision
-        return replace(decision, replica=replace(decision.replica, fence=copy.fence))
+        return replace(decision, state=replace(decision.state, fence=copy.fence))
 
     _swap(replica, "on_append", unfenced)
     _swap(replica, "answers_writer", lambda _: True)

@@ -243,7 +243,7 @@ def _blocks_on(node: SimNode, log_id: str, segment_id: int) -> list[bytes]:
     assert node.serving is not None
     copy = node.serving.copies.get(log_id, segment_id)
     blocks = []
-    for number in range(0 if copy is None else copy.replica.synced + 1):
+    for number in range(0 if copy is None else copy.state.synced + 1):
         assert copy is not None
         file, offset = copy.index.place(number)
         begin = offset + RECORD_BYTES

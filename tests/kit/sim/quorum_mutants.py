@@ -17,7 +17,7 @@ from woodpecker.log.journal import node, reading, replay, writing
 from woodpecker.log.rules import node_disk, quorum_append, replica, silent_writers
 from woodpecker.log.rules import quorum_recovery as recovery_rules
 from woodpecker.log.rules.quorum_recovery import Decided
-from woodpecker.log.rules.replica import Decision, Replica, ReplicaVerdict, Tip, Vote
+from woodpecker.log.rules.replica import CopyState, CopyVerdict, Decision, Tip, Vote
 from woodpecker.log.segments.quorum import recovery as quorum_recovery
 
 # --- nodes ---------------------------------------------------------------------------------------------
@@ -43,14 +43,12 @@ def ack_before_sync() -> Patches:
 def fenced_node_takes_blocks() -> Patches:
     append = replica.on_append
 
-    def lax(me: Any, floor: int, copy: Replica | None, target: Any, block: Any) -> Decision:
+    def lax(me: Any, floor: int, copy: CopyState | None, target: Any, block: Any) -> Decision:
         bare = None if copy is None else structs.replace(copy, fence=None)
         decision = append(me, floor, bare, target, block)
-        if copy is None or decision.replica is None:
+        if copy is None or decision.state is None:
             return decision
-        return structs.replace(
-            decision, replica=structs.replace(decision.replica, fence=copy.fence)
-        )
+        return structs.replace(decision, state=structs.replace(decision.state, fence=copy.fence))
 
     return [(writing, "on_append", lax), (writing, "answers_writer", lambda copy: True)]
 
@@ -62,11 +60,11 @@ def fenced_node_answers_queued_blocks() -> Patches:
 
 @mutant("a node takes a block only behind the one before it", "quorum")
 def block_accepted_with_a_gap() -> Patches:
-    def take(copy: Replica, block: Any) -> Decision:
+    def take(copy: CopyState, block: Any) -> Decision:
         if block.number <= copy.last:
-            return replica._decide(ReplicaVerdict.WAIT, copy)
+            return replica._decide(CopyVerdict.WAIT, copy)
         tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-        return replica._decide(ReplicaVerdict.STORE, structs.replace(copy, queued=tip))
+        return replica._decide(CopyVerdict.STORE, structs.replace(copy, queued=tip))
 
     return [(replica, "_take", take)]
 
@@ -115,7 +113,7 @@ def old_disk_votes() -> Patches:
 
 @mutant("readers see nothing above the LAC", "quorum")
 def reader_past_the_lac() -> Patches:
-    def readable(copy: Replica, limit: int | None) -> int:
+    def readable(copy: CopyState, limit: int | None) -> int:
         return copy.synced if limit is None else min(limit, copy.synced)
 
     return [(reading, "readable", readable)]

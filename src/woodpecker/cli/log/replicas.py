@@ -1,4 +1,4 @@
-"""Inspects the replicas of a ``quorum`` segment by asking each node for its own."""
+"""Inspects the copies of a ``quorum`` segment by asking each node for its own."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from woodpecker.log.rules.manifest import Manifest, Member, Segment
 TIMEOUT_MS = 3_000
 
 
-async def look_at_replicas(
+async def inspect_copies(
     cluster: Cluster, manifest: Manifest, segment: Segment
 ) -> list[dict[str, Any]]:
     """One row per member: what it has, how far it is behind the one that has most, who fenced it.

@@ -76,7 +76,7 @@ def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
     For a segment in mode quorum, this includes the lag of each replica, and who fenced it and why.
     """
     from woodpecker.app.client import cluster_of
-    from woodpecker.cli.log.replicas import look_at_replicas
+    from woodpecker.cli.log.replicas import inspect_copies
 
     session: Session = ctx.obj
 
@@ -84,7 +84,7 @@ def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
         manifest, segment = await _find(client, name, segment_id)
         facts = _facts(manifest, segment)
         if segment.ensemble is not None and segment.sealed is None:
-            facts["replicas"] = await look_at_replicas(cluster_of(client), manifest, segment)
+            facts["replicas"] = await inspect_copies(cluster_of(client), manifest, segment)
         return facts
 
     found = session.with_client(work, reads=True)

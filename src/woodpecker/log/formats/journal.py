@@ -47,7 +47,7 @@ from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.header import HEADER_BYTES as BLOCK_HEADER_BYTES
 from woodpecker.log.formats.header import MAX_BLOCK_BYTES
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, NO_BLOCK
-from woodpecker.log.rules.replica import FenceMark, Replica
+from woodpecker.log.rules.replica import CopyState, FenceMark
 
 UNIT_BYTES = 4096
 RECORD_BYTES = 88  # of a record's header
@@ -278,19 +278,19 @@ def decode_fence(payload: Buffer, *, where: str) -> FenceMark:
         raise Corrupt(f"{where}: no fence: {error}", where=where) from error
 
 
-def encode_copy(replica: Replica) -> bytes:
+def encode_copy(state: CopyState) -> bytes:
     """Encode a COPY payload: a copy's state except its blocks and the fields in the header."""
-    fence = None if replica.fence is None else _fence(replica.fence)
-    return _encode(_Copy(fence, replica.end, replica.is_unsure, replica.lac))
+    fence = None if state.fence is None else _fence(state.fence)
+    return _encode(_Copy(fence, state.end, state.is_unsure, state.lac))
 
 
-def decode_copy(payload: Buffer, *, incarnation: str, epoch: int, where: str) -> Replica:
+def decode_copy(payload: Buffer, *, incarnation: str, epoch: int, where: str) -> CopyState:
     """Decode a copy's state, without blocks and with its fence synced. Raises: Corrupt."""
     try:
         item = _decode_copy(payload)
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: no copy: {error}", where=where) from error
-    return Replica(
+    return CopyState(
         incarnation=incarnation,
         epoch=epoch,
         fence=None if item.fence is None else item.fence.mark(),

@@ -17,7 +17,7 @@ import msgspec
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.proofs import Proof
-from woodpecker.log.rules.replica import ReplicaVerdict, Target, Tip
+from woodpecker.log.rules.replica import CopyVerdict, Target, Tip
 
 WIRE_VERSION = 1
 
@@ -276,14 +276,14 @@ class Done(Message, frozen=True, tag="done"):
 class RefusedReply(Message, frozen=True, tag="refused"):
     """The request was refused.
 
-    ``verdict`` is set if the replica rules refused it, and for a GAP,
+    ``verdict`` is set if the rules for copies refused it, and for a GAP,
     ``last`` is the copy's last block. Otherwise ``code`` names an error of ``woodpecker.errors``,
     such as unavailable, overloaded, invalid_request or corrupt.
     """
 
     code: str
     text: str
-    verdict: ReplicaVerdict | None = None
+    verdict: CopyVerdict | None = None
     last: int = NO_BLOCK
 
 

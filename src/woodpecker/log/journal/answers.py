@@ -5,29 +5,29 @@ from __future__ import annotations
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import RefusedReply
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import ReplicaVerdict, Target
+from woodpecker.log.rules.replica import CopyVerdict, Target
 
 _MEANING = {
-    ReplicaVerdict.FENCED: (Fenced.code, "another writer has ended this segment"),
-    ReplicaVerdict.GONE: (NotFound.code, "sealed or deleted: the manifest has its current state"),
-    ReplicaVerdict.FOREIGN: (Conflict.code, "meant for another incarnation of this node"),
-    ReplicaVerdict.RETIRED: (
+    CopyVerdict.FENCED: (Fenced.code, "another writer has ended this segment"),
+    CopyVerdict.GONE: (NotFound.code, "sealed or deleted: the manifest has its current state"),
+    CopyVerdict.FOREIGN: (Conflict.code, "meant for another incarnation of this node"),
+    CopyVerdict.RETIRED: (
         Unavailable.code,
         "this copy has lost records and takes no more blocks",
     ),
-    ReplicaVerdict.GAP: (Conflict.code, "blocks before this one are missing here"),
-    ReplicaVerdict.MISMATCH: (
+    CopyVerdict.GAP: (Conflict.code, "blocks before this one are missing here"),
+    CopyVerdict.MISMATCH: (
         Conflict.code,
         "the request conflicts with what this node has stored",
     ),
-    ReplicaVerdict.NOT_FENCED: (Conflict.code, "only a fenced copy is repaired"),
+    CopyVerdict.NOT_FENCED: (Conflict.code, "only a fenced copy is repaired"),
 }
 
 
 def by_verdict(
-    node: str, target: Target, verdict: ReplicaVerdict, last: int = NO_BLOCK
+    node: str, target: Target, verdict: CopyVerdict, last: int = NO_BLOCK
 ) -> RefusedReply:
-    """Build the refusal for a verdict of the replica rules."""
+    """Build the refusal for a verdict of the rules for copies."""
     code, meaning = _MEANING[verdict]
     return RefusedReply(
         code=code,

@@ -92,13 +92,13 @@ class Holder(Protocol):
         """Return running totals. This must be cheap, because every heartbeat calls it."""
 
     async def set_floor(self, log_id: str, floor: int) -> None:
-        """Permanently forget the copies of segments below ``floor`` (``core.replica.new_floor``).
+        """Permanently forget the copies of segments below ``floor`` (``segment_copy.new_floor``).
 
         Returns once the floor is synced to the journal. Raises: Unavailable: the node is stopping.
         """
 
     def set_end(self, log_id: str, segment_id: int, end_block: int) -> None:
-        """Record the block at which the manifest closed a segment (``Replica.end``). Idempotent."""
+        """Record the block at which the manifest closed a segment (``CopyState.end``). Idempotent."""
 
     def refuse_new(self, *, refuse: bool) -> None:
         """Set whether to refuse appended or repaired blocks of segments that have no block here.

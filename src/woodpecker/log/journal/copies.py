@@ -10,19 +10,27 @@ from collections.abc import Iterator
 from woodpecker.log.formats.header import BlockHeader
 from woodpecker.log.formats.journal import RECORD_BYTES, aligned
 from woodpecker.log.journal.block_index import BlockIndex, RecordAddress
-from woodpecker.log.rules.replica import Replica, new_floor
+from woodpecker.log.rules.replica import CopyState, new_floor
 
 
 class Copy:
-    """One copy: its replica state, its blocks, and its bytes in each journal file."""
+    """One copy: its state, its blocks, and its bytes in each journal file."""
 
-    __slots__ = ("heard_ms", "index", "is_dropped", "log", "replica", "segment_id", "size_bytes",
-                 "spans")  # fmt: skip
+    __slots__ = (
+        "heard_ms",
+        "index",
+        "is_dropped",
+        "log",
+        "segment_id",
+        "size_bytes",
+        "spans",
+        "state",
+    )  # fmt: skip
 
-    def __init__(self, log: HeldLog, segment_id: int, replica: Replica, now_ms: float) -> None:
+    def __init__(self, log: HeldLog, segment_id: int, state: CopyState, now_ms: float) -> None:
         self.log = log
         self.segment_id = segment_id
-        self.replica = replica
+        self.state = state
         self.index = BlockIndex()
         self.size_bytes = 0  # of its blocks as stored
         self.spans: dict[int, int] = {}  # journal file -> bytes of its records there
@@ -85,11 +93,11 @@ class Copies:
         log = self.logs.get(log_id)
         return 0 if log is None else log.floor
 
-    def add(self, log_id: str, segment_id: int, replica: Replica, now_ms: float) -> Copy:
+    def add(self, log_id: str, segment_id: int, state: CopyState, now_ms: float) -> Copy:
         """Add a new copy."""
         log = self.log(log_id)
         assert segment_id not in log.copies and segment_id >= log.floor
-        copy = log.copies[segment_id] = Copy(log, segment_id, replica, now_ms)
+        copy = log.copies[segment_id] = Copy(log, segment_id, state, now_ms)
         self.count += 1
         return copy
 

@@ -253,10 +253,10 @@ class Node:
         return [
             HeldSegment(
                 segment_id=segment_id,
-                incarnation=copy.replica.incarnation,
+                incarnation=copy.state.incarnation,
                 size_bytes=copy.size_bytes,
                 idle_ms=now_ms - copy.heard_ms,
-                has_unconfirmed=copy.replica.last > copy.replica.lac,
+                has_unconfirmed=copy.state.last > copy.state.lac,
             )
             for segment_id, copy in sorted(log.copies.items() if log is not None else ())
         ]
@@ -273,7 +273,7 @@ class Node:
         )
 
     async def set_floor(self, log_id: str, floor: int) -> None:
-        """Forget the copies of segments below ``floor``, for ever (``core.replica.new_floor``).
+        """Forget the copies of segments below ``floor``, for ever (``segment_copy.new_floor``).
 
         Returns when the floor is synced; it holds from the call on. Raises: Unavailable: the node stops.
         """
@@ -295,7 +295,7 @@ class Node:
         if self.failure is not None:
             raise self.failure
         copy = self.copies.get(log_id, segment_id)
-        if copy is not None and copy.replica.end is None:
+        if copy is not None and copy.state.end is None:
             self.writing.set_end(copy, end_block)
 
     def refuse_new(self, *, refuse: bool) -> None:
@@ -508,41 +508,41 @@ def _size(log: HeldLog) -> int:
 
 def _log_facts(log: HeldLog) -> Facts:
     newest = log.copies[max(log.copies)]
-    replica = newest.replica
+    state = newest.state
     return {
         "log": log.name,
         "log_id": log.log_id,
         "floor": log.floor,
         "segments": len(log.copies),
-        "fenced": sum(copy.replica.fence is not None for copy in log.copies.values()),
+        "fenced": sum(copy.state.fence is not None for copy in log.copies.values()),
         "unsealed_bytes": _size(log),
         "newest": {
             "segment_id": newest.segment_id,
-            "last": replica.last,
-            "synced": replica.synced,
-            "lac": replica.lac,
+            "last": state.last,
+            "synced": state.synced,
+            "lac": state.lac,
         },
     }
 
 
 def _copy_facts(copy: Copy, now_ms: float) -> Facts:
-    replica, fence = copy.replica, copy.replica.fence
+    state, fence = copy.state, copy.state.fence
     return {
         "log": copy.log.name,
         "log_id": copy.log.log_id,
         "segment_id": copy.segment_id,
-        "epoch": replica.epoch,
-        "incarnation": replica.incarnation,
-        "last": replica.last,
-        "synced": replica.synced,
-        "lac": replica.lac,
-        "end": replica.end,
-        "end_seq": None if replica.queued is None else replica.queued.end_seq,
+        "epoch": state.epoch,
+        "incarnation": state.incarnation,
+        "last": state.last,
+        "synced": state.synced,
+        "lac": state.lac,
+        "end": state.end,
+        "end_seq": None if state.queued is None else state.queued.end_seq,
         "size_bytes": copy.size_bytes,
         "fence": None
         if fence is None
         else {"epoch": fence.epoch, "token": fence.token, "reason": fence.reason},
-        "is_unsure": replica.is_unsure,
+        "is_unsure": state.is_unsure,
         "idle_ms": round(now_ms - copy.heard_ms),
     }
 

@@ -96,7 +96,7 @@ class Reading:
         verdict = refusal(
             self._identity,
             self._copies.floor(target.log_id),
-            None if copy is None else copy.replica,
+            None if copy is None else copy.state,
             target,
         )
         if verdict is not None:
@@ -165,8 +165,8 @@ class Reading:
     def _answer(self, copy: Copy | None, request: Read, responder: Responder) -> bool:
         """Respond if there are visible blocks or the request is refused, and return whether it did."""
         target = request.target
-        replica = None if copy is None else copy.replica
-        verdict = refusal(self._identity, self._copies.floor(target.log_id), replica, target)
+        state = None if copy is None else copy.state
+        verdict = refusal(self._identity, self._copies.floor(target.log_id), state, target)
         if verdict is not None:
             responder.reply(by_verdict(self._identity.node, target, verdict))
             return True
@@ -339,13 +339,13 @@ async def _answered(work: Coroutine[Any, Any, None], responder: Responder) -> No
 
 def _top(copy: Copy, request: Read | Find) -> int:
     """Last block that may be shown."""
-    return max(NO_BLOCK, readable(copy.replica, request.limit))
+    return max(NO_BLOCK, readable(copy.state, request.limit))
 
 
 def _first(copy: Copy, request: Read) -> int:
     if request.first != NO_BLOCK:
         return request.first
-    tip = copy.replica.queued
+    tip = copy.state.queued
     return 0 if tip is None else copy.index.at_seq(request.seq, tip.end_seq)
 
 
@@ -355,7 +355,7 @@ def _count(copy: Copy, number: int) -> int:
 
 
 def _end_seq(copy: Copy, number: int) -> int:
-    tip = copy.replica.queued
+    tip = copy.state.queued
     assert tip is not None
     return tip.end_seq if number == tip.number else copy.index.base_seq(number + 1)
 
@@ -366,7 +366,7 @@ def _blocks(copy: Copy, first: int, top: int, parts: Sequence[Buffer]) -> Blocks
         sizes=tuple(map(len, parts)),
         last=top,
         visible=None if top == NO_BLOCK else _end_seq(copy, top),
-        is_fenced=copy.replica.fence is not None,
+        is_fenced=copy.state.fence is not None,
     )
 
 

@@ -25,7 +25,7 @@ from woodpecker.log.formats.journal_walk import Found
 from woodpecker.log.journal.block_index import BlockIndex, RecordAddress
 from woodpecker.log.journal.copies import Copies
 from woodpecker.log.rules.ids import NO_BLOCK, NO_ENTRY
-from woodpecker.log.rules.replica import Replica, Tip, new_floor, on_end, on_lac
+from woodpecker.log.rules.replica import CopyState, Tip, new_floor, on_end, on_lac
 
 
 class Rebuild:
@@ -62,7 +62,7 @@ class Rebuild:
             log.name = self._names.get(log_id, "")
             for segment_id, draft in drafts.items():
                 why = draft.finish()
-                copy = copies.add(log_id, segment_id, draft.replica, now_ms)
+                copy = copies.add(log_id, segment_id, draft.state, now_ms)
                 copies.adopt(copy, draft.index)
                 if why:
                     lost.append(f"{copy.name}: {why}")
@@ -84,18 +84,18 @@ class Rebuild:
                     "whole directory to start as a new node",
                     where="identity",
                 )
-            replica = Replica(incarnation=self._incarnations[header.era], epoch=header.epoch)
-            draft = drafts[header.segment_id] = _Draft(replica)
+            state = CopyState(incarnation=self._incarnations[header.era], epoch=header.epoch)
+            draft = drafts[header.segment_id] = _Draft(state)
         return draft
 
 
 class _Draft:
     """One copy as far as it was read."""
 
-    __slots__ = ("_ahead", "_highest", "_lac_seq", "_tip", "_why", "index", "replica")
+    __slots__ = ("_ahead", "_highest", "_lac_seq", "_tip", "_why", "index", "state")
 
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
+    def __init__(self, state: CopyState) -> None:
+        self.state = state
         self.index = BlockIndex()
         self._tip: Tip | None = None  # of the last block in the index
         self._ahead: dict[int, tuple[BlockHeader, RecordAddress]] = {}  # blocks after a hole
@@ -106,14 +106,14 @@ class _Draft:
     def take(self, file: int, found: Found) -> None:
         """Apply a record about this copy."""
         header = found.header
-        if header.epoch != self.replica.epoch:
-            self._why = f"records of epochs {self.replica.epoch} and {header.epoch}"
+        if header.epoch != self.state.epoch:
+            self._why = f"records of epochs {self.state.epoch} and {header.epoch}"
         elif header.kind in BLOCK_KINDS:
             self._highest = max(self._highest, header.block)
             if found.block is not None:
                 self._take_block(found.block, (file, found.offset))
         elif header.kind is Kind.END:
-            self.replica = on_end(self.replica, header.block)
+            self.state = on_end(self.state, header.block)
         elif not found.is_sound:
             self._highest = max(self._highest, header.block)
             self._why = f"its {header.kind.name.lower()} record is damaged"
@@ -131,14 +131,14 @@ class _Draft:
         tip, last = self._tip, len(self.index) - 1
         if tip is not None:
             lac = self.index.confirmed(self._lac_seq, tip.end_seq)
-            self.replica = on_lac(self.replica, lac)
+            self.state = on_lac(self.state, lac)
         if last < self._highest and not self._why:
             self._why = f"block {last + 1} is lost; block {self._highest} was here"
-        self.replica = replace(
-            self.replica,
+        self.state = replace(
+            self.state,
             queued=tip,
             synced=last,
-            is_unsure=self.replica.is_unsure or bool(self._why),
+            is_unsure=self.state.is_unsure or bool(self._why),
         )
         return self._why
 
@@ -159,21 +159,21 @@ class _Draft:
         self._tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
 
     def _take_fence(self, found: Found) -> None:
-        if self.replica.fence is None:
+        if self.state.fence is None:
             mark = decode_fence(found.payload, where="journal")
-            self.replica = replace(self.replica, fence=mark, is_fence_synced=True)
+            self.state = replace(self.state, fence=mark, is_fence_synced=True)
 
     def _take_copy(self, found: Found) -> None:
         said = decode_copy(
             found.payload,
-            incarnation=self.replica.incarnation,
-            epoch=self.replica.epoch,
+            incarnation=self.state.incarnation,
+            epoch=self.state.epoch,
             where="journal",
         )
-        if self.replica.fence is None and said.fence is not None:
-            self.replica = replace(self.replica, fence=said.fence, is_fence_synced=True)
+        if self.state.fence is None and said.fence is not None:
+            self.state = replace(self.state, fence=said.fence, is_fence_synced=True)
         if said.end is not None:
-            self.replica = on_end(self.replica, said.end)
+            self.state = on_end(self.state, said.end)
         if said.is_unsure:
-            self.replica = replace(self.replica, is_unsure=True)
-        self.replica = on_lac(self.replica, said.lac)
+            self.state = replace(self.state, is_unsure=True)
+        self.state = on_lac(self.state, said.lac)

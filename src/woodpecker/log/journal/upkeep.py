@@ -197,10 +197,10 @@ class JournalUpkeep:
         if log.floor:
             put(Kind.FLOOR, log_id=log_id, segment_id=log.floor)
         for copy in log.copies.values():
-            replica = copy.replica
+            state = copy.state
             put(
-                Kind.COPY, encode_copy(replica), era=self._eras[replica.incarnation], log_id=log_id,
-                segment_id=copy.segment_id, epoch=replica.epoch, block=replica.last,
+                Kind.COPY, encode_copy(state), era=self._eras[state.incarnation], log_id=log_id,
+                segment_id=copy.segment_id, epoch=state.epoch, block=state.last,
             )  # fmt: skip
         return 2 + len(log.copies)
 
@@ -283,11 +283,11 @@ class JournalUpkeep:
         return found
 
     def _put_moved(self, copy: Copy, number: int, block: Buffer) -> RecordAddress:
-        replica = copy.replica
+        state = copy.state
         return self._journal.put_block(
             Kind.MOVED, memoryview(block), _ignore, is_placed=False,
-            era=self._eras[replica.incarnation], log_id=copy.log.log_id,
-            segment_id=copy.segment_id, epoch=replica.epoch, block=number,
+            era=self._eras[state.incarnation], log_id=copy.log.log_id,
+            segment_id=copy.segment_id, epoch=state.epoch, block=number,
         )  # fmt: skip
 
     async def _synced(self) -> None:

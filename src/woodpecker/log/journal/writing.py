@@ -33,10 +33,10 @@ from woodpecker.log.rules.lone_append import STREAK_BLOCKS
 from woodpecker.log.rules.node_disk import DiskState
 from woodpecker.log.rules.replica import (
     BlockIn,
+    CopyState,
+    CopyVerdict,
     Decision,
     FenceMark,
-    Replica,
-    ReplicaVerdict,
     Target,
     answers_writer,
     is_voting,
@@ -123,11 +123,11 @@ class Writing:
         decision = on_append(
             self._identity,
             0 if log is None else log.floor,
-            None if copy is None else copy.replica,
+            None if copy is None else copy.state,
             target,
             _block_in(header),
         )
-        if decision.verdict is ReplicaVerdict.STORE:
+        if decision.verdict is CopyVerdict.STORE:
             if copy is not None:
                 # Record that the writer is alive, even if there is no space for its block.
                 copy.heard_ms = self._runtime.monotonic_ms()
@@ -136,14 +136,14 @@ class Writing:
             self._store(Kind.BLOCK, copy, decision, header, payload,
                         partial(self._block_synced, copy, header.number, responder))  # fmt: skip
             self.appended += 1
-        elif decision.verdict is ReplicaVerdict.WAIT:
+        elif decision.verdict is CopyVerdict.WAIT:
             assert copy is not None
             copy.heard_ms = self._runtime.monotonic_ms()
             self._journal.when_synced(partial(self._block_synced, copy, header.number, responder))
         else:
             self._refuse(responder, target, decision)
             return
-        if request.lac > copy.replica.lac:
+        if request.lac > copy.state.lac:
             self._move_lac(copy, request.lac)
 
     def _block_synced(
@@ -152,13 +152,13 @@ class Writing:
         if error is not None:
             responder.reply(by_error(error))
             return
-        copy.replica = on_synced(copy.replica, block=number)
+        copy.state = on_synced(copy.state, block=number)
         if copy.is_dropped:
-            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
-        elif answers_writer(copy.replica):
+            self._answer_verdict(responder, copy, CopyVerdict.GONE)
+        elif answers_writer(copy.state):
             responder.reply(Appended(number=number, pressure=self._upkeep.pressure))
         else:
-            self._answer_verdict(responder, copy, ReplicaVerdict.FENCED)
+            self._answer_verdict(responder, copy, CopyVerdict.FENCED)
         self._reading.progressed(copy)
 
     def advance(self, request: Advance, _payload: memoryview, responder: Responder) -> None:
@@ -166,15 +166,15 @@ class Writing:
         target = request.target
         copy = self._copies.get(target.log_id, target.segment_id)
         if copy is not None and (target.epoch, target.incarnation) == (
-            copy.replica.epoch,
-            copy.replica.incarnation,
+            copy.state.epoch,
+            copy.state.incarnation,
         ):
             copy.heard_ms = self._runtime.monotonic_ms()
             self._move_lac(copy, request.lac)
         responder.reply(Done())
 
     def _move_lac(self, copy: Copy, lac: int) -> None:
-        copy.replica = on_lac(copy.replica, lac)
+        copy.state = on_lac(copy.state, lac)
         self._reading.progressed(copy)
 
     # --- recovery ---
@@ -191,20 +191,20 @@ class Writing:
         decision = on_fence(
             self._identity,
             self._copies.floor(target.log_id),
-            None if copy is None else copy.replica,
+            None if copy is None else copy.state,
             target,
             mark,
         )
-        if decision.verdict is ReplicaVerdict.STORE:
+        if decision.verdict is CopyVerdict.STORE:
             copy = copy or self._new_copy(target, request.name, decision)
             done = partial(self._fence_synced, copy, responder)
             self._put(Kind.FENCE, copy, encode_fence(mark), done)
-            assert decision.replica is not None
-            copy.replica = decision.replica
+            assert decision.state is not None
+            copy.state = decision.state
             self.fenced += 1
             self._reading.wake_readers(target.log_id, target.segment_id)
             self._appeared(copy.log)
-        elif decision.verdict is ReplicaVerdict.WAIT:
+        elif decision.verdict is CopyVerdict.WAIT:
             assert copy is not None
             self._journal.when_synced(partial(self._vote, copy, responder))
         else:
@@ -212,19 +212,19 @@ class Writing:
 
     def _fence_synced(self, copy: Copy, responder: Responder, error: Exception | None) -> None:
         if error is None:
-            copy.replica = on_synced(copy.replica, fence=True)
+            copy.state = on_synced(copy.state, fence=True)
         self._vote(copy, responder, error)
 
     def _vote(self, copy: Copy, responder: Responder, error: Exception | None) -> None:
         if error is not None:
             responder.reply(by_error(error))
         elif copy.is_dropped:
-            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
-        elif not is_voting(copy.replica):
+            self._answer_verdict(responder, copy, CopyVerdict.GONE)
+        elif not is_voting(copy.state):
             # Repaired blocks are queued after the fence, so wait for them too.
             self._journal.when_synced(partial(self._vote, copy, responder))
         else:
-            said = vote(self._identity, copy.replica)
+            said = vote(self._identity, copy.state)
             responder.reply(
                 Voted(
                     tip=said.tip,
@@ -242,18 +242,18 @@ class Writing:
         decision = on_repair(
             self._identity,
             self._copies.floor(target.log_id),
-            None if copy is None else copy.replica,
+            None if copy is None else copy.state,
             target,
             _block_in(header),
             request.end,
         )
-        if decision.verdict is ReplicaVerdict.STORE:
+        if decision.verdict is CopyVerdict.STORE:
             assert copy is not None
             self._admit(copy, len(payload), self._upkeep.admits_repair(len(payload)))
             self._store(Kind.REPAIRED, copy, decision, header, payload,
                         partial(self._repair_synced, copy, header.number, responder))  # fmt: skip
             self.repaired += 1
-        elif decision.verdict is ReplicaVerdict.WAIT:
+        elif decision.verdict is CopyVerdict.WAIT:
             assert copy is not None
             self._journal.when_synced(partial(self._repair_synced, copy, header.number, responder))
         else:
@@ -265,9 +265,9 @@ class Writing:
         if error is not None:
             responder.reply(by_error(error))
             return
-        copy.replica = on_synced(copy.replica, block=number)
+        copy.state = on_synced(copy.state, block=number)
         if copy.is_dropped:
-            self._answer_verdict(responder, copy, ReplicaVerdict.GONE)
+            self._answer_verdict(responder, copy, CopyVerdict.GONE)
         else:
             responder.reply(Stored(number=number))
         self._reading.progressed(copy)
@@ -275,7 +275,7 @@ class Writing:
     def set_end(self, copy: Copy, end: int) -> None:
         """Record that the manifest closed the segment at block ``end``. Raises: Unavailable."""
         self._put(Kind.END, copy, b"", None, end)
-        copy.replica = on_end(copy.replica, end)
+        copy.state = on_end(copy.state, end)
         self._reading.wake_readers(copy.log.log_id, copy.segment_id)
 
     # --- blocks and copies ---
@@ -330,8 +330,8 @@ class Writing:
         if log is None or not log.name:
             self._journal.put(Kind.NAME, name.encode(), log_id=target.log_id)
             self._copies.log(target.log_id).name = name
-        assert decision.replica is not None
-        fresh = Replica(incarnation=target.incarnation, epoch=target.epoch)
+        assert decision.state is not None
+        fresh = CopyState(incarnation=target.incarnation, epoch=target.epoch)
         copy = self._copies.add(
             target.log_id, target.segment_id, fresh, self._runtime.monotonic_ms()
         )
@@ -347,13 +347,13 @@ class Writing:
         payload: memoryview,
         done: Callable[[Exception | None], None],
     ) -> None:
-        assert decision.replica is not None
+        assert decision.state is not None
         place = self._journal.put_block(
             kind, payload, done, is_placed=self._buffers.owns(payload),
-            era=self._eras[copy.replica.incarnation], log_id=header.log_id,
+            era=self._eras[copy.state.incarnation], log_id=header.log_id,
             segment_id=header.segment_id, epoch=header.epoch, block=header.number,
         )  # fmt: skip
-        copy.replica = decision.replica
+        copy.state = decision.state
         self._copies.stored(copy, header, place)
         self._cache.put(copy, header.number, payload)
 
@@ -366,24 +366,24 @@ class Writing:
         block: int = NO_BLOCK,
     ) -> None:
         self._journal.put(
-            kind, payload, done, era=self._eras[copy.replica.incarnation], log_id=copy.log.log_id,
-            segment_id=copy.segment_id, epoch=copy.replica.epoch, block=block,
+            kind, payload, done, era=self._eras[copy.state.incarnation], log_id=copy.log.log_id,
+            segment_id=copy.segment_id, epoch=copy.state.epoch, block=block,
         )  # fmt: skip
 
     def _refuse(self, responder: Responder, target: Target, decision: Decision) -> None:
         self.refused += 1
         responder.reply(by_verdict(self._identity.node, target, decision.verdict, decision.last))
 
-    def _answer_verdict(self, responder: Responder, copy: Copy, verdict: ReplicaVerdict) -> None:
+    def _answer_verdict(self, responder: Responder, copy: Copy, verdict: CopyVerdict) -> None:
         self.refused += 1
-        replica = copy.replica
+        state = copy.state
         target = Target(
             log_id=copy.log.log_id,
             segment_id=copy.segment_id,
-            epoch=replica.epoch,
-            incarnation=replica.incarnation,
+            epoch=state.epoch,
+            incarnation=state.incarnation,
         )
-        responder.reply(by_verdict(self._identity.node, target, verdict, replica.last))
+        responder.reply(by_verdict(self._identity.node, target, verdict, state.last))
 
 
 def _block_in(header: BlockHeader) -> BlockIn:

@@ -2,7 +2,7 @@
 
 [L23] An incarnation promises to keep everything that it has acknowledged. If the disk may have lost
 something, its incarnation becomes *past*: it accepts no more blocks, and its votes are only lower
-bounds (``replica.py``). The lost record may have been a fence, or a block that only one other
+bounds (``segment_copy.py``). The lost record may have been a fence, or a block that only one other
 replica has. A disk may have lost something in these cases:
 
 - Its journal has a *scar* that has not been handled yet: a torn end was truncated, or records are

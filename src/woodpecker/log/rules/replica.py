@@ -57,7 +57,7 @@ class FenceMark(Struct, frozen=True, kw_only=True, gc=False):
     reason: str = ""
 
 
-class Replica(Struct, frozen=True, kw_only=True, gc=False):
+class CopyState(Struct, frozen=True, kw_only=True, gc=False):
     """State of one copy. ``queued`` is its last block in the journal, synced or not."""
 
     incarnation: str
@@ -102,7 +102,7 @@ class BlockIn(Struct, frozen=True, kw_only=True, gc=False):
     digest: bytes
 
 
-class ReplicaVerdict(StrEnum):
+class CopyVerdict(StrEnum):
     """What is to be done with a request."""
 
     STORE = "store"  # write it to the journal; answer when it is synced
@@ -119,81 +119,81 @@ class ReplicaVerdict(StrEnum):
 class Decision(Struct, frozen=True, kw_only=True, gc=False):
     """A verdict, the copy as it is now, and its last block (what a GAP or a vote needs)."""
 
-    verdict: ReplicaVerdict
-    replica: Replica | None
+    verdict: CopyVerdict
+    state: CopyState | None
     last: int = NO_BLOCK
 
 
 def on_append(
-    me: Identity, floor: int, replica: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, state: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """Handle a block from the writer of the segment's epoch."""
-    verdict = refusal(me, floor, replica, target)
-    if verdict is None and replica is not None and replica.fence is not None:
-        verdict = ReplicaVerdict.FENCED
-    if verdict is None and (target.incarnation in me.past or (replica and replica.is_unsure)):
-        verdict = ReplicaVerdict.RETIRED
+    verdict = refusal(me, floor, state, target)
+    if verdict is None and state is not None and state.fence is not None:
+        verdict = CopyVerdict.FENCED
+    if verdict is None and (target.incarnation in me.past or (state and state.is_unsure)):
+        verdict = CopyVerdict.RETIRED
     if verdict is not None:
-        return _decide(verdict, replica)
-    return _take(replica or Replica(incarnation=target.incarnation, epoch=target.epoch), block)
+        return _decide(verdict, state)
+    return _take(state or CopyState(incarnation=target.incarnation, epoch=target.epoch), block)
 
 
 def on_repair(
-    me: Identity, floor: int, replica: Replica | None, target: Target, block: BlockIn, end: int
+    me: Identity, floor: int, state: CopyState | None, target: Target, block: BlockIn, end: int
 ) -> Decision:
     """Handle a block from a recovery that has found the end ``end``. The copy stays fenced.
 
     A past incarnation accepts it too, because the block is as safe there as anywhere.
     """
-    verdict = refusal(me, floor, replica, target)
-    if verdict is None and (replica is None or replica.fence is None):
-        verdict = ReplicaVerdict.NOT_FENCED
+    verdict = refusal(me, floor, state, target)
+    if verdict is None and (state is None or state.fence is None):
+        verdict = CopyVerdict.NOT_FENCED
     if verdict is not None:
-        return _decide(verdict, replica)
-    assert replica is not None
-    limit = end if replica.end is None else min(end, replica.end)
+        return _decide(verdict, state)
+    assert state is not None
+    limit = end if state.end is None else min(end, state.end)
     if block.number > limit:
-        return _decide(ReplicaVerdict.MISMATCH, replica)
-    return _take(replica, block)
+        return _decide(CopyVerdict.MISMATCH, state)
+    return _take(state, block)
 
 
 def on_fence(
-    me: Identity, floor: int, replica: Replica | None, target: Target, fence: FenceMark
+    me: Identity, floor: int, state: CopyState | None, target: Target, fence: FenceMark
 ) -> Decision:
     """Fence the copy. For STORE and WAIT, the driver responds with ``vote`` once ``is_voting``."""
-    verdict = refusal(me, floor, replica, target)
+    verdict = refusal(me, floor, state, target)
     if verdict is not None:
-        return _decide(verdict, replica)
-    if replica is None:
-        replica = Replica(incarnation=target.incarnation, epoch=target.epoch)
-    if replica.fence is not None:
-        return _decide(ReplicaVerdict.WAIT, replica)
-    return _decide(ReplicaVerdict.STORE, replace(replica, fence=fence))
+        return _decide(verdict, state)
+    if state is None:
+        state = CopyState(incarnation=target.incarnation, epoch=target.epoch)
+    if state.fence is not None:
+        return _decide(CopyVerdict.WAIT, state)
+    return _decide(CopyVerdict.STORE, replace(state, fence=fence))
 
 
-def on_synced(replica: Replica, *, block: int = NO_BLOCK, fence: bool = False) -> Replica:
+def on_synced(state: CopyState, *, block: int = NO_BLOCK, fence: bool = False) -> CopyState:
     """Record that the journal is synced past the given block, or past the fence record."""
     if fence:
-        replica = replace(replica, is_fence_synced=True)
-    return replica if block <= replica.synced else replace(replica, synced=block)
+        state = replace(state, is_fence_synced=True)
+    return state if block <= state.synced else replace(state, synced=block)
 
 
-def on_end(replica: Replica, end: int) -> Replica:
+def on_end(state: CopyState, end: int) -> CopyState:
     """Record that the manifest shows the segment CLOSED at block ``end``.
 
     The first report is final.
     """
-    return replica if replica.end is not None else replace(replica, end=end)
+    return state if state.end is not None else replace(state, end=end)
 
 
-def on_lac(replica: Replica, lac: int) -> Replica:
+def on_lac(state: CopyState, lac: int) -> CopyState:
     """Record the writer's LAC, which may be ahead of this copy."""
-    return replica if lac <= replica.lac else replace(replica, lac=lac)
+    return state if lac <= state.lac else replace(state, lac=lac)
 
 
-def answers_writer(replica: Replica) -> bool:
+def answers_writer(state: CopyState) -> bool:
     """Whether a block of the writer that has just been synced may be acknowledged."""
-    return replica.fence is None
+    return state.fence is None
 
 
 class Vote(Struct, frozen=True, kw_only=True, gc=False):
@@ -207,21 +207,21 @@ class Vote(Struct, frozen=True, kw_only=True, gc=False):
     lac: int = NO_BLOCK
 
 
-def is_voting(replica: Replica) -> bool:
+def is_voting(state: CopyState) -> bool:
     """Whether the fence and all blocks before it are on the disk, so that the vote may be sent."""
-    return replica.is_fence_synced and replica.synced == replica.last
+    return state.is_fence_synced and state.synced == state.last
 
 
-def vote(me: Identity, replica: Replica) -> Vote:
+def vote(me: Identity, state: CopyState) -> Vote:
     """The answer to a fence."""
-    complete = not replica.is_unsure and replica.incarnation == me.incarnation
-    return Vote(tip=replica.queued, is_complete=complete, lac=replica.lac)
+    complete = not state.is_unsure and state.incarnation == me.incarnation
+    return Vote(tip=state.queued, is_complete=complete, lac=state.lac)
 
 
-def readable(replica: Replica, limit: int | None) -> int:
+def readable(state: CopyState, limit: int | None) -> int:
     """Return the last readable block: synced, and at most ``limit`` or, without one, the LAC."""
-    top = replica.lac if limit is None else limit
-    return min(top, replica.synced)
+    top = state.lac if limit is None else limit
+    return min(top, state.synced)
 
 
 def new_floor(floor: int, lowest_unsealed: int) -> int:
@@ -234,39 +234,35 @@ def new_floor(floor: int, lowest_unsealed: int) -> int:
 
 
 def refusal(
-    me: Identity, floor: int, replica: Replica | None, target: Target
-) -> ReplicaVerdict | None:
+    me: Identity, floor: int, state: CopyState | None, target: Target
+) -> CopyVerdict | None:
     """Return why a writer's or reader's request does not apply to this copy, or None if it does."""
     if target.segment_id < floor:
-        return ReplicaVerdict.GONE
+        return CopyVerdict.GONE
     if target.incarnation != me.incarnation and target.incarnation not in me.past:
-        return ReplicaVerdict.FOREIGN
-    if replica is not None and (replica.epoch, replica.incarnation) != (
+        return CopyVerdict.FOREIGN
+    if state is not None and (state.epoch, state.incarnation) != (
         target.epoch,
         target.incarnation,
     ):
-        return ReplicaVerdict.MISMATCH
+        return CopyVerdict.MISMATCH
     return None
 
 
-def _take(replica: Replica, block: BlockIn) -> Decision:
-    last, last_number = replica.queued, replica.last
+def _take(state: CopyState, block: BlockIn) -> Decision:
+    last, last_number = state.queued, state.last
     if block.number <= last_number:
         assert last is not None
         if block.number == last.number and block.digest != last.digest:
-            return _decide(ReplicaVerdict.MISMATCH, replica)
-        return _decide(ReplicaVerdict.WAIT, replica)
+            return _decide(CopyVerdict.MISMATCH, state)
+        return _decide(CopyVerdict.WAIT, state)
     if block.number > last_number + 1:
-        return _decide(ReplicaVerdict.GAP, replica)
+        return _decide(CopyVerdict.GAP, state)
     if last is not None and block.prev_digest != last.digest:
-        return _decide(ReplicaVerdict.MISMATCH, replica)
+        return _decide(CopyVerdict.MISMATCH, state)
     tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-    return Decision(
-        verdict=ReplicaVerdict.STORE, replica=replace(replica, queued=tip), last=tip.number
-    )
+    return Decision(verdict=CopyVerdict.STORE, state=replace(state, queued=tip), last=tip.number)
 
 
-def _decide(verdict: ReplicaVerdict, replica: Replica | None) -> Decision:
-    return Decision(
-        verdict=verdict, replica=replica, last=NO_BLOCK if replica is None else replica.last
-    )
+def _decide(verdict: CopyVerdict, state: CopyState | None) -> Decision:
+    return Decision(verdict=verdict, state=state, last=NO_BLOCK if state is None else state.last)

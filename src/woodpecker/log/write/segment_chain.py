@@ -130,7 +130,7 @@ class SegmentChain:
         return self._manifest.digest
 
     @property
-    def is_closed_by_replicas(self) -> bool:
+    def is_closed_by_nodes(self) -> bool:
         """Whether the replicas had closed the open segment when the manifest was last read [L58]."""
         return self._open is not None and _was_closed(self._manifest, self._open.segment)
 
@@ -384,7 +384,7 @@ class SegmentChain:
                 ``SegmentStore.recover``.
         """
         assert self._open is not None
-        if self.is_closed_by_replicas:
+        if self.is_closed_by_nodes:
             return None
         segment = self._open.segment
         ref = SegmentRef(log_id=self.owner.log_id, segment=segment, name=self._name)
@@ -412,7 +412,7 @@ class SegmentChain:
         """
         at = self._open
         assert at is not None
-        if self.is_closed_by_replicas:
+        if self.is_closed_by_nodes:
             self._open = self.current = None
             await at.writer.abandon()
             self._env.hub.moved(self.owner.log_id)

@@ -245,7 +245,7 @@ class SegmentRoller:
     async def _drain(self) -> Event:
         committer = self._committer
         retries = STRANDED_MS / 1000 if self._chain.can_be_stranded else None
-        if self._chain.is_closed_by_replicas:
+        if self._chain.is_closed_by_nodes:
             retries = 0  # the manifest decides on the blocks in flight
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(retries):

@@ -425,7 +425,7 @@ def _with_lag(node: Node) -> dict[str, Any]:
     status = node.status()
     for log in status["largest_logs"]:
         log["lag_blocks"] = max(0, log["newest"]["lac"] - log["newest"]["synced"])
-    fenced = ((copy, fence) for copy in node.copies.all() if (fence := copy.replica.fence))
+    fenced = ((copy, fence) for copy in node.copies.all() if (fence := copy.state.fence))
     status["fences"] = [
         {
             "log": copy.log.name,

@@ -16,11 +16,11 @@ from woodpecker.log.rules.quorum_append import Effect, Event, Fail, Pipeline
 from woodpecker.log.rules.quorum_recovery import Decided, Undecided
 from woodpecker.log.rules.replica import (
     BlockIn,
+    CopyState,
+    CopyVerdict,
     Decision,
     FenceMark,
     Identity,
-    Replica,
-    ReplicaVerdict,
     Target,
     Tip,
     Vote,
@@ -34,21 +34,19 @@ Votes = Mapping[int, Vote]
 
 
 def takes_anything(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A block that leaves a gap is accepted."""
     decision = node.on_append(me, floor, copy, target, block)
-    if decision.verdict is not ReplicaVerdict.GAP:
+    if decision.verdict is not CopyVerdict.GAP:
         return decision
-    copy = copy or Replica(incarnation=target.incarnation, epoch=target.epoch)
+    copy = copy or CopyState(incarnation=target.incarnation, epoch=target.epoch)
     last = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-    return Decision(
-        verdict=ReplicaVerdict.STORE, replica=replace(copy, queued=last), last=block.number
-    )
+    return Decision(verdict=CopyVerdict.STORE, state=replace(copy, queued=last), last=block.number)
 
 
 def takes_though_cut(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A past incarnation goes on taking blocks."""
     current = replace(me, incarnation=target.incarnation) if target.incarnation in me.past else me
@@ -56,89 +54,91 @@ def takes_though_cut(
 
 
 def takes_though_unsure(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A copy that lost a record goes on taking blocks."""
     known = copy and replace(copy, is_unsure=False)
     decision = node.on_append(me, floor, known, target, block)
-    kept = decision.replica and replace(decision.replica, is_unsure=bool(copy and copy.is_unsure))
-    return replace(decision, replica=kept)
+    kept = decision.state and replace(decision.state, is_unsure=bool(copy and copy.is_unsure))
+    return replace(decision, state=kept)
 
 
 def answers_repaired(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A fenced copy still answers the writer for blocks that it has: repaired ones as well."""
     decision = node.on_append(me, floor, copy, target, block)
-    if decision.verdict is ReplicaVerdict.FENCED and copy is not None and block.number <= copy.last:
-        return replace(decision, verdict=ReplicaVerdict.WAIT)
+    if decision.verdict is CopyVerdict.FENCED and copy is not None and block.number <= copy.last:
+        return replace(decision, verdict=CopyVerdict.WAIT)
     return decision
 
 
 def ignores_fence(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A fence stops nobody."""
     free = copy and replace(copy, fence=None)
     decision = node.on_append(me, floor, free, target, block)
-    kept = decision.replica and replace(decision.replica, fence=copy.fence if copy else None)
-    return replace(decision, replica=kept)
+    kept = decision.state and replace(decision.state, fence=copy.fence if copy else None)
+    return replace(decision, state=kept)
 
 
 def fences_only_what_it_has(
-    me: Identity, floor: int, copy: Replica | None, target: Target, fence: FenceMark
+    me: Identity, floor: int, copy: CopyState | None, target: Target, fence: FenceMark
 ) -> Decision:
     """A fence of a segment never seen leaves nothing behind."""
     if copy is None and target.incarnation == me.incarnation and target.segment_id >= floor:
-        empty = Replica(incarnation=target.incarnation, epoch=target.epoch, is_fence_synced=True)
-        return Decision(verdict=ReplicaVerdict.WAIT, replica=empty)
+        empty = CopyState(incarnation=target.incarnation, epoch=target.epoch, is_fence_synced=True)
+        return Decision(verdict=CopyVerdict.WAIT, state=empty)
     return node.on_fence(me, floor, copy, target, fence)
 
 
 def asks_without_fencing(
-    me: Identity, floor: int, copy: Replica | None, target: Target, fence: FenceMark
+    me: Identity, floor: int, copy: CopyState | None, target: Target, fence: FenceMark
 ) -> Decision:
     """The recoverer's question leaves the copy as it is."""
     decision = node.on_fence(me, floor, copy, target, fence)
-    if decision.verdict not in (ReplicaVerdict.STORE, ReplicaVerdict.WAIT):
+    if decision.verdict not in (CopyVerdict.STORE, CopyVerdict.WAIT):
         return decision
-    empty = Replica(incarnation=target.incarnation, epoch=target.epoch)
-    return Decision(verdict=ReplicaVerdict.WAIT, replica=copy or empty)
+    empty = CopyState(incarnation=target.incarnation, epoch=target.epoch)
+    return Decision(verdict=CopyVerdict.WAIT, state=copy or empty)
 
 
-def has_what_is_synced(copy: Replica) -> bool:
+def has_what_is_synced(copy: CopyState) -> bool:
     return copy.synced == copy.last
 
 
 def any_incarnation_votes(
-    me: Identity, floor: int, copy: Replica | None, target: Target, fence: FenceMark
+    me: Identity, floor: int, copy: CopyState | None, target: Target, fence: FenceMark
 ) -> Decision:
     """A node with an empty disk votes "nothing"."""
     return node.on_fence(me, floor, copy, replace(target, incarnation=me.incarnation), fence)
 
 
 def any_incarnation_takes(
-    me: Identity, floor: int, copy: Replica | None, target: Target, block: BlockIn
+    me: Identity, floor: int, copy: CopyState | None, target: Target, block: BlockIn
 ) -> Decision:
     """A node with an empty disk goes on where the writer is."""
     if me.incarnation == target.incarnation:
         return node.on_append(me, floor, copy, target, block)
     here = replace(target, incarnation=me.incarnation)
     if copy is None and block.number > 0:
-        copy = Replica(incarnation=me.incarnation, epoch=target.epoch, queued=tip(block.number - 1))
+        copy = CopyState(
+            incarnation=me.incarnation, epoch=target.epoch, queued=tip(block.number - 1)
+        )
     return node.on_append(me, floor, copy, here, block)
 
 
-def votes_as_usual(_: Identity, copy: Replica) -> Vote:
+def votes_as_usual(_: Identity, copy: CopyState) -> Vote:
     """Whoever lost a record votes as if nothing had happened."""
     return Vote(tip=copy.queued, is_complete=True)
 
 
-def votes_what_is_synced(me: Identity, copy: Replica) -> Vote:
+def votes_what_is_synced(me: Identity, copy: CopyState) -> Vote:
     return replace(node.vote(me, copy), tip=tip(copy.synced))
 
 
-def shows_all(copy: Replica, limit: int | None) -> int:
+def shows_all(copy: CopyState, limit: int | None) -> int:
     """Readers are shown what the node has."""
     return copy.synced if limit is None else min(limit, copy.synced)
 

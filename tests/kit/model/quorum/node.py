@@ -16,11 +16,11 @@ from tests.kit.model.quorum.rules import Rules
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.replica import (
     BlockIn,
+    CopyState,
+    CopyVerdict,
     Decision,
     FenceMark,
     Identity,
-    Replica,
-    ReplicaVerdict,
     Target,
     Tip,
     Vote,
@@ -53,7 +53,7 @@ class Node(NamedTuple):
 
     me: Identity = HEALTHY
     floor: int = 0
-    copy: Replica | None = None
+    copy: CopyState | None = None
     queue: tuple[Record, ...] = ()
     whole: int = NO_BLOCK
     newest: Record | None = None  # on the disk; kept only where a record may get lost
@@ -103,11 +103,11 @@ class Nodes:
     def append(self, node: Node, number: int) -> Answer:
         """Block ``number`` from the writer, perhaps late, perhaps again."""
         decision = self.asked(node, number)
-        if decision.verdict is ReplicaVerdict.STORE:
+        if decision.verdict is CopyVerdict.STORE:
             stored = self._stored(node, decision, Record("block", number))
             at_once = self._rules.acks_before_sync
             return stored._replace(acked=number) if at_once else stored
-        if decision.verdict is ReplicaVerdict.WAIT:
+        if decision.verdict is CopyVerdict.WAIT:
             assert node.copy is not None
             if self._rules.answers_repeated(node.copy, number):
                 return Answer(node, number)
@@ -117,19 +117,19 @@ class Nodes:
         """Block ``number`` from a recoverer that found the end ``end``."""
         rules = self._rules
         decision = rules.on_repair(node.me, node.floor, node.copy, TARGET, block(number), end)
-        if decision.verdict is ReplicaVerdict.STORE:
+        if decision.verdict is CopyVerdict.STORE:
             return self._stored(node, decision, Record("repair", number)).node
         return node
 
     def fence(self, node: Node) -> Node:
         """A recoverer's question."""
         decision = self._rules.on_fence(node.me, node.floor, node.copy, TARGET, FENCE)
-        if decision.verdict is not ReplicaVerdict.STORE:
+        if decision.verdict is not CopyVerdict.STORE:
             return node
         if self._rules.journals_fences:
             return self._stored(node, decision, Record("fence")).node
-        assert decision.replica is not None
-        return node._replace(copy=on_synced(decision.replica, fence=True))
+        assert decision.state is not None
+        return node._replace(copy=on_synced(decision.state, fence=True))
 
     def raise_floor(self, node: Node, lowest_unsealed: int) -> Node:
         """The node read in the manifest that this segment is not needed any more."""
@@ -141,7 +141,7 @@ class Nodes:
         return queued if self._splits else self.sync(queued).node
 
     def _stored(self, node: Node, decision: Decision, record: Record) -> Answer:
-        queued = node._replace(copy=decision.replica, queue=(*node.queue, record))
+        queued = node._replace(copy=decision.state, queue=(*node.queue, record))
         return Answer(queued) if self._splits else self.sync(queued)
 
     # --- the disk ---
@@ -170,14 +170,14 @@ class Nodes:
         """The process dies and comes back with what is on the disk."""
         return node._replace(copy=self._on_disk(node), queue=())
 
-    def _on_disk(self, node: Node) -> Replica | None:
+    def _on_disk(self, node: Node) -> CopyState | None:
         copy = node.copy
         if copy is None:
             return None
         is_fenced = copy.is_fence_synced and self._rules.journals_fences
         if copy.synced == NO_BLOCK and not is_fenced and not copy.is_unsure:
             return None
-        return Replica(
+        return CopyState(
             incarnation=copy.incarnation,
             epoch=copy.epoch,
             queued=tip(copy.synced),
@@ -203,7 +203,7 @@ class Nodes:
         """The newest synced record of the copy is unreadable, and it is known whose it was."""
         left = self._without_newest(self.restart(node))
         if left.copy is None:
-            empty = Replica(incarnation=OLD, epoch=TARGET.epoch, is_unsure=True)
+            empty = CopyState(incarnation=OLD, epoch=TARGET.epoch, is_unsure=True)
             return left._replace(copy=empty)
         return left._replace(copy=replace(left.copy, is_unsure=True))
 
@@ -225,9 +225,9 @@ class Nodes:
     def vote(self, node: Node, lac: int) -> Vote | None:
         """The answer to a fence, if it may be sent now, of a node that was told ``lac``."""
         decision = self._rules.on_fence(node.me, node.floor, node.copy, TARGET, FENCE)
-        copy = decision.replica
+        copy = decision.state
         if (
-            decision.verdict is not ReplicaVerdict.WAIT
+            decision.verdict is not CopyVerdict.WAIT
             or copy is None
             or not self._rules.is_voting(copy)
         ):
@@ -247,7 +247,7 @@ class Nodes:
         rules = self._rules
         decision = rules.on_repair(node.me, node.floor, node.copy, TARGET, block(end), end)
         return (
-            decision.verdict is ReplicaVerdict.WAIT
+            decision.verdict is CopyVerdict.WAIT
             and node.copy is not None
             and rules.has_repaired(node.copy, end)
         )

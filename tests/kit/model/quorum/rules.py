@@ -15,10 +15,10 @@ from woodpecker.log.rules.quorum_append import Effect, Event, Pipeline
 from woodpecker.log.rules.quorum_recovery import Decided, Undecided
 from woodpecker.log.rules.replica import (
     BlockIn,
+    CopyState,
     Decision,
     FenceMark,
     Identity,
-    Replica,
     Target,
     Vote,
 )
@@ -37,19 +37,19 @@ class Rules:
     """Each rule of the protocol that the model can be run without."""
 
     # log/rules/replica.py
-    on_append: Callable[[Identity, int, Replica | None, Target, BlockIn], Decision] = (
+    on_append: Callable[[Identity, int, CopyState | None, Target, BlockIn], Decision] = (
         replica.on_append
     )
-    on_repair: Callable[[Identity, int, Replica | None, Target, BlockIn, int], Decision] = (
+    on_repair: Callable[[Identity, int, CopyState | None, Target, BlockIn, int], Decision] = (
         replica.on_repair
     )
-    on_fence: Callable[[Identity, int, Replica | None, Target, FenceMark], Decision] = (
+    on_fence: Callable[[Identity, int, CopyState | None, Target, FenceMark], Decision] = (
         replica.on_fence
     )
-    answers_writer: Callable[[Replica], bool] = replica.answers_writer
-    is_voting: Callable[[Replica], bool] = replica.is_voting
-    vote: Callable[[Identity, Replica], Vote] = replica.vote
-    readable: Callable[[Replica, int | None], int] = replica.readable
+    answers_writer: Callable[[CopyState], bool] = replica.answers_writer
+    is_voting: Callable[[CopyState], bool] = replica.is_voting
+    vote: Callable[[Identity, CopyState], Vote] = replica.vote
+    readable: Callable[[CopyState, int | None], int] = replica.readable
     new_floor: Callable[[int, int], int] = replica.new_floor
     # log/rules/quorum_append.py
     step: Callable[[Pipeline, Event], tuple[Pipeline, tuple[Effect, ...]]] = quorum_append.step
@@ -67,9 +67,9 @@ class Rules:
     keeps_owner: bool = True
     writers_end: Callable[[int, int], int] = lambda _own, recorded: recorded
     # habits of the node: a repeated block is answered at once if it is on the disk, else with its sync
-    answers_repeated: Callable[[Replica, int], bool] = lambda copy, number: number <= copy.synced
+    answers_repeated: Callable[[CopyState, int], bool] = lambda copy, number: number <= copy.synced
     acks_before_sync: bool = False
-    has_repaired: Callable[[Replica, int], bool] = lambda copy, number: number <= copy.synced
+    has_repaired: Callable[[CopyState, int], bool] = lambda copy, number: number <= copy.synced
     journals_fences: bool = True
     drops_before_floor_is_synced: bool = False
     # habits of the writer: where a live close ends (None: not yet), and what follows the choice

@@ -23,10 +23,10 @@ from woodpecker.log.rules.quorum_append import (
     Stopped,
     Submit,
 )
-from woodpecker.log.rules.replica import ReplicaVerdict
+from woodpecker.log.rules.replica import CopyVerdict
 
-STOPPED = (ReplicaVerdict.FENCED, ReplicaVerdict.GONE)
-LOST = (ReplicaVerdict.FOREIGN, ReplicaVerdict.RETIRED)
+STOPPED = (CopyVerdict.FENCED, CopyVerdict.GONE)
+LOST = (CopyVerdict.FOREIGN, CopyVerdict.RETIRED)
 
 
 class Link(NamedTuple):
@@ -38,7 +38,7 @@ class Link(NamedTuple):
     told: int
     acked: int
     is_lost: bool
-    verdicts: tuple[ReplicaVerdict, ...]
+    verdicts: tuple[CopyVerdict, ...]
 
 
 Links = tuple[Link, ...]
@@ -89,7 +89,7 @@ class WriterMoves:
                 move = (index, "hears ack", number)
                 yield self._stepped(world, links, move, Acked(member=index, number=number))
             heard = link.verdicts[: world.sent + 1]
-            if ReplicaVerdict.MISMATCH in heard:
+            if CopyVerdict.MISMATCH in heard:
                 raise Broken("a member contradicts its writer", move=(index, "mismatch"))
             if link.is_lost:
                 continue

@@ -39,7 +39,7 @@ from woodpecker.log.formats.messages import (
 )
 from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.proofs import Proof
-from woodpecker.log.rules.replica import ReplicaVerdict, Target
+from woodpecker.log.rules.replica import CopyVerdict, Target
 from woodpecker.testing.virtual import on_virtual_time
 
 # --- blocks ---
@@ -85,18 +85,18 @@ async def test_gaps_and_contradictions_are_refused():
         await writer.write(lab.node, 2)
         writer.pack()
         answer, _ = await writer.append(lab.node, writer.pack())
-        assert verdict(answer) is ReplicaVerdict.GAP
+        assert verdict(answer) is CopyVerdict.GAP
         assert answer.last == 1
         other = lab.writer()
         other.pack(), other.pack(5)
         answer, _ = await other.append(lab.node, other.pack())
-        assert verdict(answer) is ReplicaVerdict.MISMATCH
+        assert verdict(answer) is CopyVerdict.MISMATCH
         for wrong in ({"epoch": EPOCH + 1}, {"incarnation": "0" * 32}):
             stranger = lab.writer()
             for name, value in wrong.items():
                 setattr(stranger, name, value)
             answer, _ = await stranger.append(lab.node, stranger.pack())
-            assert verdict(answer) in (ReplicaVerdict.MISMATCH, ReplicaVerdict.FOREIGN)
+            assert verdict(answer) in (CopyVerdict.MISMATCH, CopyVerdict.FOREIGN)
 
 
 @pytest.mark.parametrize("place", [0, 9, 50, 127, 130, -1])
@@ -188,7 +188,7 @@ async def test_the_queue_is_bounded_in_bytes():
         answers = [(await future)[0] for future in futures]
         assert answers[0] == Appended(number=0)
         assert answers[1].code == "overloaded"
-        assert answers[2].verdict is ReplicaVerdict.GAP
+        assert answers[2].verdict is CopyVerdict.GAP
         large = lab.writer(segment_id=1)
         assert (await large.append(lab.node, large.pack(300_000)))[0] == Appended(number=0), (
             "one block is taken whatever its size"
@@ -206,13 +206,13 @@ async def test_a_fence_is_answered_with_the_last_block_when_both_are_synced():
         vote = asyncio.ensure_future(writer.fence(lab.node))
         await asyncio.sleep(0)
         late = writer.append(lab.node, writer.pack())
-        assert verdict(late.result()[0]) is ReplicaVerdict.FENCED, "from the moment it is queued"
+        assert verdict(late.result()[0]) is CopyVerdict.FENCED, "from the moment it is queued"
         voted = await vote
         assert voted.tip is not None
         assert (voted.tip.number, voted.complete) == (2, True)
         assert voted.size_bytes == sum(map(len, writer.blocks[:3]))
         for append in appends:
-            assert verdict((await append)[0]) is ReplicaVerdict.FENCED, "queued blocks included"
+            assert verdict((await append)[0]) is CopyVerdict.FENCED, "queued blocks included"
         assert await writer.fence(lab.node, epoch=EPOCH + 9) == voted, "again, by somebody else"
 
 
@@ -224,7 +224,7 @@ async def test_fencing_an_unseen_segment_stops_its_writer_also_after_a_crash():
         assert (voted.tip, voted.complete) == (None, True)
         await lab.restart(crash=True)
         answer, _ = await writer.append(lab.node, writer.pack())
-        assert verdict(answer) is ReplicaVerdict.FENCED
+        assert verdict(answer) is CopyVerdict.FENCED
         copy = lab.node.segments()[0]
         assert copy["fence"] == {"epoch": EPOCH + 1, "token": "f" * 32, "reason": "test"}
         assert lab.node.held_logs() == [(LOG, NAME)]
@@ -237,9 +237,9 @@ async def test_repair_brings_blocks_to_a_fenced_copy_and_the_writer_hears_nothin
         await writer.write(lab.node, 2)
         for _ in range(3):
             writer.pack(70_000)
-        assert verdict(await writer.repair(lab.node, 2, 4)) is ReplicaVerdict.NOT_FENCED
+        assert verdict(await writer.repair(lab.node, 2, 4)) is CopyVerdict.NOT_FENCED
         await writer.fence(lab.node)
-        assert verdict(await writer.repair(lab.node, 3, 4)) is ReplicaVerdict.GAP
+        assert verdict(await writer.repair(lab.node, 3, 4)) is CopyVerdict.GAP
         repair = asyncio.ensure_future(writer.repair(lab.node, 2, 4))
         await asyncio.sleep(0)
         again = asyncio.ensure_future(writer.fence(lab.node))
@@ -249,12 +249,8 @@ async def test_repair_brings_blocks_to_a_fenced_copy_and_the_writer_hears_nothin
         assert voted.tip.number == 2, "a vote waits for repairs that are queued"
         await writer.repaired(lab.node, 3, 4)
         await writer.repaired(lab.node, 3, 4)
-        assert verdict(await writer.repair(lab.node, 4, 3)) is ReplicaVerdict.MISMATCH, (
-            "above the end"
-        )
-        assert (
-            verdict((await writer.append(lab.node, writer.blocks[3]))[0]) is ReplicaVerdict.FENCED
-        )
+        assert verdict(await writer.repair(lab.node, 4, 3)) is CopyVerdict.MISMATCH, "above the end"
+        assert verdict((await writer.append(lab.node, writer.blocks[3]))[0]) is CopyVerdict.FENCED
         await lab.restart(crash=True)
         assert await writer.read_all(lab.node) == writer.blocks[:4]
         await writer.repaired(lab.node, 4, 4)
@@ -273,7 +269,7 @@ async def test_a_known_end_bounds_repairs_and_outlives_restarts():
         await lab.restart()
         assert lab.node.segments()[0]["end"] == 2
         await writer.repaired(lab.node, 2, 9)
-        assert verdict(await writer.repair(lab.node, 3, 9)) is ReplicaVerdict.MISMATCH
+        assert verdict(await writer.repair(lab.node, 3, 9)) is CopyVerdict.MISMATCH
 
 
 # --- floors ---
@@ -297,7 +293,7 @@ async def test_below_the_floor_everything_is_gone_for_ever():
                     Find(target=writer.target, timestamp_us=1),
                 ):
                     block = writer.blocks[0] if isinstance(request, Append | Repair) else b""
-                    assert verdict((await send(lab.node, request, block))[0]) is ReplicaVerdict.GONE
+                    assert verdict((await send(lab.node, request, block))[0]) is CopyVerdict.GONE
             assert await writers[2].read_all(lab.node) == writers[2].blocks
             assert [s.segment_id for s in lab.node.held_segments(LOG)] == [2]
             await lab.restart(crash=True)
@@ -311,8 +307,8 @@ async def test_a_floor_ends_what_is_under_way():
         reading = send(lab.node, Read(target=writer.target, first=5, max_bytes=1, wait_ms=10_000))
         append = writer.append(lab.node, writer.pack())
         await lab.node.set_floor(LOG, 1 << 62)
-        assert verdict((await append)[0]) is ReplicaVerdict.GONE
-        assert verdict((await reading)[0]) is ReplicaVerdict.GONE
+        assert verdict((await append)[0]) is CopyVerdict.GONE
+        assert verdict((await reading)[0]) is CopyVerdict.GONE
         assert lab.node.unsealed().segments == 0
         assert lab.node.unsealed().size_bytes == 0
         assert lab.node.held_logs() == []

@@ -31,7 +31,7 @@ from woodpecker.log.formats.messages import (
     Tell,
 )
 from woodpecker.log.journal.node import Node
-from woodpecker.log.rules.replica import ReplicaVerdict
+from woodpecker.log.rules.replica import CopyVerdict
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- starts ---
@@ -77,8 +77,8 @@ async def test_a_past_incarnation_takes_no_blocks_and_votes_a_lower_bound():
         writer, unseen = lab.writer(), lab.writer(segment_id=1)
         await writer.write(lab.node, 2)
         await lab.restart(boot_seen=99)
-        assert verdict((await writer.append(lab.node, writer.pack()))[0]) is ReplicaVerdict.RETIRED
-        assert verdict((await unseen.append(lab.node, unseen.pack()))[0]) is ReplicaVerdict.RETIRED
+        assert verdict((await writer.append(lab.node, writer.pack()))[0]) is CopyVerdict.RETIRED
+        assert verdict((await unseen.append(lab.node, unseen.pack()))[0]) is CopyVerdict.RETIRED
         voted = await writer.fence(lab.node)
         assert voted.tip is not None
         assert (voted.tip.number, voted.complete) == (1, False)
@@ -113,7 +113,7 @@ async def test_an_empty_disk_is_a_new_node():
         lab.node = await open_node(lab.disk, lab.runtime, 1)
         assert lab.node.boot == 2
         assert lab.node.identity.past == frozenset()
-        assert verdict((await writer.append(lab.node, writer.pack()))[0]) is ReplicaVerdict.FOREIGN
+        assert verdict((await writer.append(lab.node, writer.pack()))[0]) is CopyVerdict.FOREIGN
 
 
 @on_virtual_time

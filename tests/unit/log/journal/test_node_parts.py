@@ -24,7 +24,7 @@ from woodpecker.log.journal.journal import FULL_BYTES, Journal
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.rules.node_disk import NO_JOURNAL, DiskState, new_disk, started
-from woodpecker.log.rules.replica import Replica
+from woodpecker.log.rules.replica import CopyState
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- block index ---
@@ -86,8 +86,8 @@ def test_what_lives_in_which_file_adds_up(seed):
             case _ if segment >= log.floor:
                 copy = log.copies.get(segment)
                 if copy is None:
-                    replica = Replica(incarnation="0" * 32, epoch=3)
-                    copy = copies.add(LOG, segment, replica, 0.0)
+                    state = CopyState(incarnation="0" * 32, epoch=3)
+                    copy = copies.add(LOG, segment, state, 0.0)
                     writers[segment] = Writer("0" * 32, segment_id=segment)
                 header = parse_header(writers[segment].pack(rng.randint(0, 99)))
                 copies.stored(copy, header, (rng.randint(1, 5), 8))
@@ -112,7 +112,8 @@ def test_what_lives_in_which_file_adds_up(seed):
 def test_the_cache_is_bounded_and_the_oldest_go_first():
     copies, cache = Copies(), TailCache(20_000)
     first, second = (
-        copies.add(LOG, segment, Replica(incarnation="0" * 32, epoch=3), 0.0) for segment in (0, 1)
+        copies.add(LOG, segment, CopyState(incarnation="0" * 32, epoch=3), 0.0)
+        for segment in (0, 1)
     )
     for number in range(30):
         cache.put(first, number, bytes(1000))
@@ -127,10 +128,10 @@ def test_the_cache_is_bounded_and_the_oldest_go_first():
 
 def test_a_forgotten_copy_leaves_nothing_in_the_cache():
     copies, cache = Copies(), TailCache(1 << 20)
-    idle = copies.add(LOG, 1000, Replica(incarnation="0" * 32, epoch=3), 0.0)
+    idle = copies.add(LOG, 1000, CopyState(incarnation="0" * 32, epoch=3), 0.0)
     cache.put(idle, 0, b"x")
     for segment in range(200):
-        copy = copies.add(LOG, segment, Replica(incarnation="0" * 32, epoch=3), 0.0)
+        copy = copies.add(LOG, segment, CopyState(incarnation="0" * 32, epoch=3), 0.0)
         for number in range(50):
             cache.put(copy, number, b"y")
         cache.forget(copy)

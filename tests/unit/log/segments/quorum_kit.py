@@ -47,10 +47,10 @@ from woodpecker.log.rules.manifest import Ensemble, Manifest, Member
 from woodpecker.log.rules.quorum import ack_quorum
 from woodpecker.log.rules.replica import (
     BlockIn,
+    CopyState,
+    CopyVerdict,
     FenceMark,
     Identity,
-    Replica,
-    ReplicaVerdict,
     Target,
     Tip,
 )
@@ -64,7 +64,7 @@ Key = tuple[str, int]
 class Copy:
     """One copy: its state by the rules, and the bytes of its blocks."""
 
-    replica: Replica
+    state: CopyState
     blocks: list[bytes] = field(default_factory=list)
     lac: int = NO_BLOCK
 
@@ -228,8 +228,8 @@ class FakeNode:
 
         def synced() -> None:
             copy = self.copies[key]
-            if not rules.answers_writer(copy.replica):
-                responder.reply(_refused(ReplicaVerdict.FENCED, copy.replica.last))
+            if not rules.answers_writer(copy.state):
+                responder.reply(_refused(CopyVerdict.FENCED, copy.state.last))
             else:
                 responder.reply(Appended(number=block.number, pressure=self.pressure))
 
@@ -249,25 +249,25 @@ class FakeNode:
         decision = rules.on_fence(
             self._me(), self._floor(key), self._replica(key), request.target, mark
         )
-        if decision.verdict not in (ReplicaVerdict.STORE, ReplicaVerdict.WAIT):
+        if decision.verdict not in (CopyVerdict.STORE, CopyVerdict.WAIT):
             responder.reply(_refused(decision.verdict, decision.last))
             return
-        assert decision.replica is not None
-        copy = self.copies.setdefault(key, Copy(decision.replica))
-        copy.replica = decision.replica
+        assert decision.state is not None
+        copy = self.copies.setdefault(key, Copy(decision.state))
+        copy.state = decision.state
 
         def synced() -> None:
-            copy.replica = rules.on_synced(copy.replica, fence=True)
-            saved = self.disk.copies.setdefault(key, Copy(copy.replica))
-            saved.replica = structs.replace(saved.replica, fence=copy.replica.fence)
+            copy.state = rules.on_synced(copy.state, fence=True)
+            saved = self.disk.copies.setdefault(key, Copy(copy.state))
+            saved.state = structs.replace(saved.state, fence=copy.state.fence)
             vote()
 
         def vote() -> None:
-            if not rules.is_voting(copy.replica):
+            if not rules.is_voting(copy.state):
                 # Repaired blocks are queued after the fence, so wait for them too.
                 self._when_synced(vote)
                 return
-            told = rules.vote(self._me(), copy.replica)
+            told = rules.vote(self._me(), copy.state)
             size = sum(len(block) for block in copy.blocks)
             said = Voted(tip=told.tip, complete=told.is_complete, size_bytes=size, lac=told.lac)
             responder.reply(said)
@@ -276,23 +276,23 @@ class FakeNode:
 
     def _take(self, key: Key, decision: rules.Decision, data: bytes, responder: Responder) -> bool:
         """Queue a block that is to be stored; False: it was refused."""
-        if decision.verdict is ReplicaVerdict.STORE:
-            assert decision.replica is not None and decision.replica.queued is not None
-            copy = self.copies.setdefault(key, Copy(decision.replica))
-            copy.replica = decision.replica
+        if decision.verdict is CopyVerdict.STORE:
+            assert decision.state is not None and decision.state.queued is not None
+            copy = self.copies.setdefault(key, Copy(decision.state))
+            copy.state = decision.state
             copy.blocks.append(data)
-            number = decision.replica.queued.number
+            number = decision.state.queued.number
 
             def synced() -> None:
-                copy.replica = rules.on_synced(copy.replica, block=number)
-                saved = self.disk.copies.setdefault(key, Copy(copy.replica))
+                copy.state = rules.on_synced(copy.state, block=number)
+                saved = self.disk.copies.setdefault(key, Copy(copy.state))
                 saved.blocks.append(data)
                 assert len(saved.blocks) == number + 1
                 self._wake(key)
 
             self._when_synced(synced)
             return True
-        if decision.verdict is ReplicaVerdict.WAIT:
+        if decision.verdict is CopyVerdict.WAIT:
             return True
         responder.reply(_refused(decision.verdict, decision.last))
         return False
@@ -315,7 +315,7 @@ class FakeNode:
         copy = self.copies.get(_key(request.target))
         if copy is None:
             return Blocks(first=NO_BLOCK, sizes=(), last=NO_BLOCK, visible=None), ()
-        last = rules.readable(copy.replica, request.limit)
+        last = rules.readable(copy.state, request.limit)
         first = request.first
         if first == NO_BLOCK:
             first = next(
@@ -338,7 +338,7 @@ class FakeNode:
                 break
             parts.append(data)
         visible = None if last == NO_BLOCK else parse_header(copy.blocks[last]).end_seq
-        fenced = copy.replica.fence is not None
+        fenced = copy.state.fence is not None
         sizes = tuple(map(len, parts))
         return Blocks(first=first, sizes=sizes, last=last, visible=visible, is_fenced=fenced), parts
 
@@ -373,7 +373,7 @@ class FakeNode:
             return
         copy = self.copies.get(_key(request.target))
         blocks = [] if copy is None else copy.blocks
-        last = NO_BLOCK if copy is None else rules.readable(copy.replica, request.limit)
+        last = NO_BLOCK if copy is None else rules.readable(copy.state, request.limit)
         for number, data in enumerate(blocks[: last + 1]):
             block = Block.parse(data)
             if block.count and block.last_timestamp_us >= request.timestamp_us:
@@ -389,16 +389,16 @@ class FakeNode:
     def _floor(self, key: Key) -> int:
         return self.disk.floors.get(key[0], 0)
 
-    def _replica(self, key: Key) -> Replica | None:
+    def _replica(self, key: Key) -> CopyState | None:
         copy = self.copies.get(key)
-        return None if copy is None else copy.replica
+        return None if copy is None else copy.state
 
-    def _check(self, target: Target) -> ReplicaVerdict | None:
+    def _check(self, target: Target) -> CopyVerdict | None:
         key = _key(target)
         return rules.refusal(self._me(), self._floor(key), self._replica(key), target)
 
     def _learn(self, key: Key, copy: Copy, lac: int) -> None:
-        copy.replica = rules.on_lac(copy.replica, lac)
+        copy.state = rules.on_lac(copy.state, lac)
         self._wake(key)
 
     def _wake(self, key: Key) -> None:
@@ -424,13 +424,13 @@ def _restored(copy: Copy) -> Copy:
     if copy.blocks:
         header = parse_header(copy.blocks[-1])
         tip = Tip(number=header.number, end_seq=header.end_seq, digest=header.digest)
-    state = Replica(
-        incarnation=copy.replica.incarnation,
-        epoch=copy.replica.epoch,
+    state = CopyState(
+        incarnation=copy.state.incarnation,
+        epoch=copy.state.epoch,
         queued=tip,
         synced=NO_BLOCK if tip is None else tip.number,
-        fence=copy.replica.fence,
-        is_fence_synced=copy.replica.fence is not None,
+        fence=copy.state.fence,
+        is_fence_synced=copy.state.fence is not None,
     )
     return Copy(state, list(copy.blocks))
 
@@ -449,7 +449,7 @@ def _block_in(data: bytes) -> BlockIn:
     )
 
 
-def _refused(verdict: ReplicaVerdict, last: int) -> RefusedReply:
+def _refused(verdict: CopyVerdict, last: int) -> RefusedReply:
     return RefusedReply(code="conflict", text=f"it answers {verdict}", verdict=verdict, last=last)
 
 

@@ -214,7 +214,7 @@ async def test_what_this_client_has_seen_is_not_taken_back():
         reader = cluster.store("reader", zone="a")
         assert await reader.source(log.ref()).visible_end() == 3
         for copy in cluster.node(1).copies.values():  # as after a restart
-            copy.replica = copy.replica.__class__(incarnation="n1-1", epoch=1)
+            copy.state = copy.state.__class__(incarnation="n1-1", epoch=1)
         source = reader.source(log.ref())
         assert await source.visible_end() == 3
         assert await numbers(source) == [0, 1, 2]

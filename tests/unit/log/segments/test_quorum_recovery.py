@@ -12,7 +12,7 @@ from tests.unit.log.segments.quorum_kit import FakeCluster, FakeNode, a_cluster
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.log.formats.header import parse_header
 from woodpecker.log.rules.register import GrantProducer
-from woodpecker.log.rules.replica import Replica, Tip
+from woodpecker.log.rules.replica import CopyState, Tip
 from woodpecker.log.segments.quorum import recovery as quorum_recovery
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -46,10 +46,10 @@ def shorten(node: FakeNode, log: FakeLog, count: int) -> None:
     node.start()
 
 
-def _shortened(replica: Replica, last: bytes) -> Replica:
+def _shortened(state: CopyState, last: bytes) -> CopyState:
     header = parse_header(last)
     tip = Tip(number=header.number, end_seq=header.end_seq, digest=header.digest)
-    return replace(replica, queued=tip, synced=header.number)
+    return replace(state, queued=tip, synced=header.number)
 
 
 def count_on(node: FakeNode) -> int:
@@ -116,7 +116,7 @@ async def test_no_block_at_all():
         await segment.writer.abandon()
         found = await cluster.store("taker").recover(log.ref(), token=TAKER)
         assert found == quorum_recovery.NOTHING
-        fenced = [copy.replica.fence for n in cluster.nodes.values() for copy in n.copies.values()]
+        fenced = [copy.state.fence for n in cluster.nodes.values() for copy in n.copies.values()]
         assert [mark.token for mark in fenced if mark] == [TAKER] * 3
 
 
@@ -240,7 +240,7 @@ async def test_a_lac_above_all_answers_is_no_end():
             node = cluster.node(number)
             for copy in (*node.copies.values(), *node.disk.copies.values()):
                 del copy.blocks[2:]
-                copy.replica = _shortened(copy.replica, copy.blocks[1])
+                copy.state = _shortened(copy.state, copy.blocks[1])
         cluster.node(3).crash()
         waiting = asyncio.ensure_future(cluster.store("taker").recover(log.ref(), token=TAKER))
         await asyncio.sleep(5)
@@ -296,7 +296,7 @@ async def test_a_member_is_brought_up_to_the_end_and_stays_fenced():
         assert found.end == segment.end
         assert count_on(cluster.node(2)) == 30
         (copy,) = cluster.node(2).copies.values()
-        assert copy.replica.fence is not None
+        assert copy.state.fence is not None
         assert cluster.node(2).uploads == []
 
 

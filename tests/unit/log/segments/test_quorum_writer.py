@@ -731,7 +731,7 @@ async def test_the_lac_follows_soon_when_nothing_more_is_sent():
         segment = await FakeLog().open(cluster.store())
         await segment.append(b"x")
         await asyncio.sleep(0.01)
-        lacs = [copy.replica.lac for n in cluster.nodes.values() for copy in n.copies.values()]
+        lacs = [copy.state.lac for n in cluster.nodes.values() for copy in n.copies.values()]
         assert lacs == [0, 0, 0]
         assert [node.seen["Advance"] for node in cluster.nodes.values()] == [1, 1, 1]
         await asyncio.sleep(10)
@@ -760,7 +760,7 @@ async def test_no_timer_for_the_lac_runs_while_a_block_carries_it():
         assert watch._teller is None
         await second
         await asyncio.sleep(0.01)
-        lacs = {copy.replica.lac for n in cluster.nodes.values() for copy in n.copies.values()}
+        lacs = {copy.state.lac for n in cluster.nodes.values() for copy in n.copies.values()}
         assert lacs == {1}
         await segment.finish()
 
@@ -776,7 +776,7 @@ async def test_what_is_confirmed_is_told_though_a_later_block_hangs():
         segment.submit(segment.pack([b"y"]))
         await first
         await asyncio.sleep(0.1)
-        lacs = {copy.replica.lac for n in cluster.nodes.values() for copy in n.copies.values()}
+        lacs = {copy.state.lac for n in cluster.nodes.values() for copy in n.copies.values()}
         assert lacs == {0}
         await segment.writer.abandon()
 

@@ -174,7 +174,7 @@ async def test_a_journal_that_has_lost_data_proves_nothing() -> None:
         cluster.fleet.network.cut(member.site.name, "j1")
         (log,) = cluster.fleet.node("j2").copies.logs.values()
         (copy,) = log.copies.values()
-        copy.replica = replace(copy.replica, is_unsure=True)
+        copy.state = replace(copy.state, is_unsure=True)
         assert await trips(member) > 0
 
 

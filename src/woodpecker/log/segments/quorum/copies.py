@@ -10,7 +10,7 @@ from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.messages import Blocks, Read, RefusedReply, Request
 from woodpecker.log.rpc.base import Answer
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import ReplicaVerdict, Target
+from woodpecker.log.rules.replica import CopyVerdict, Target
 from woodpecker.log.segments.base import SegmentRef
 from woodpecker.log.segments.quorum.links import Links, Peer
 
@@ -63,11 +63,11 @@ class Copies:
     def _refusal(self, index: int, refused: RefusedReply) -> WoodpeckerError:
         text = f"{self}: {self.peers[index]}: {refused.text}"
         match refused.verdict:
-            case ReplicaVerdict.GONE:
+            case CopyVerdict.GONE:
                 return NotFound(text)
-            case ReplicaVerdict.MISMATCH:
+            case CopyVerdict.MISMATCH:
                 return Corrupt(text, where=str(self))
-            case ReplicaVerdict.FOREIGN:
+            case CopyVerdict.FOREIGN:
                 error = Unavailable(text)
                 error.retryable = False
                 return error

@@ -12,19 +12,19 @@ from woodpecker.log.formats.messages import Advance, Append, Appended, RefusedRe
 from woodpecker.log.rpc.base import Answer, Link
 from woodpecker.log.rules import quorum_append as rules
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import ReplicaVerdict, Target
+from woodpecker.log.rules.replica import CopyVerdict, Target
 from woodpecker.log.segments.quorum.links import HARD, Peer
 
 PIPE_BYTES = 16 << 20  # limit on one segment's bytes in flight to one replica
 LINK_BYTES = 32 << 20  # limit on a link's unsent bytes, across all segments
 REPLY_MS = 10_000  # a node that does not respond for this long is considered dead
 
-_STOPS = (ReplicaVerdict.FENCED, ReplicaVerdict.GONE)
-_LOSSES = (ReplicaVerdict.FOREIGN, ReplicaVerdict.RETIRED, ReplicaVerdict.MISMATCH)
+_STOPS = (CopyVerdict.FENCED, CopyVerdict.GONE)
+_LOSSES = (CopyVerdict.FOREIGN, CopyVerdict.RETIRED, CopyVerdict.MISMATCH)
 
 
 class PipeOwner(Protocol):
-    """The view that a ``ReplicaPipe`` has of its segment writer."""
+    """The view that a ``CopyPipe`` has of its segment writer."""
 
     name: str  # of the log
     pipeline: rules.Pipeline
@@ -32,16 +32,16 @@ class PipeOwner(Protocol):
     def buffer(self, number: int) -> memoryview | None:
         """Block ``number``, if it is still kept."""
 
-    def acknowledged(self, pipe: ReplicaPipe, number: int) -> None:
+    def acknowledged(self, pipe: CopyPipe, number: int) -> None:
         """Record that the replica has block ``number`` and all earlier ones."""
 
-    def stopped(self, pipe: ReplicaPipe) -> None:
+    def stopped(self, pipe: CopyPipe) -> None:
         """Handle a FENCED or GONE response from the replica."""
 
-    def lose(self, pipe: ReplicaPipe, *, has_forgotten: bool) -> None:
+    def lose(self, pipe: CopyPipe, *, has_forgotten: bool) -> None:
         """Give up the replica, which accepts no more blocks of this segment."""
 
-    def linked(self, pipe: ReplicaPipe) -> None:
+    def linked(self, pipe: CopyPipe) -> None:
         """Record that the replica has become reachable."""
 
     def suspect(self) -> None:
@@ -51,7 +51,7 @@ class PipeOwner(Protocol):
         """Return a random number, uniform in [0, 1)."""
 
 
-class ReplicaPipe:
+class CopyPipe:
     """Sends a segment's blocks to one replica, in order and without waiting for each response.
 
     After a failure it resends from the first block that the replica has not acknowledged. It
@@ -182,7 +182,7 @@ class ReplicaPipe:
         elif verdict in _LOSSES:
             self.peer.trouble = message.text
             self._owner.lose(self, has_forgotten=True)
-        elif verdict is ReplicaVerdict.GAP:
+        elif verdict is CopyVerdict.GAP:
             self._fill_gap(message.last)
         else:
             self.peer.trouble = message.text

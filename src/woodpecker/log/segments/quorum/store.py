@@ -1,7 +1,7 @@
 """Kind ``quorum`` (quorum-buffer mode): every block on several LogStore nodes.
 
 The rules are in ``core``: ``quorum_append`` (a writer's pipeline), ``quorum_recovery`` (ending somebody
-else's segment), ``replica`` (what a node does). Here they are carried out from the client's side.
+else's segment), ``segment_copy`` (what a node does). Here they are carried out from the client's side.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from woodpecker.log.rules.replica import Target
 from woodpecker.log.rules.silent_writers import has_ended
 from woodpecker.log.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.log.segments.quorum.links import Peer
-from woodpecker.log.segments.quorum.pipe import ReplicaPipe
+from woodpecker.log.segments.quorum.pipe import CopyPipe
 from woodpecker.log.segments.quorum.reports import are_unfenced
 from woodpecker.log.segments.quorum.watch import Watch
 
@@ -93,7 +93,7 @@ class QuorumSegmentWriter:
         self._read_manifest = read_manifest
         self._timeout_ms = timeout_ms
         self._pipes = tuple(
-            ReplicaPipe(self, index, peer, self._target(index)) for index, peer in enumerate(peers)
+            CopyPipe(self, index, peer, self._target(index)) for index, peer in enumerate(peers)
         )
         # The kept blocks by number. They are consecutive up to ``pipeline.sent``.
         self._blocks: dict[int, _Block] = {}
@@ -349,7 +349,7 @@ class QuorumSegmentWriter:
         for pipe in self._pipes:
             if pipe.index in self.pipeline.lost and not pipe.is_lost:
                 pipe.peer.trouble = "somebody ended the segment there"
-                self._drop_replica(pipe)
+                self._drop_copy(pipe)
 
     # --- replicas (``PipeOwner``) ---
 
@@ -357,24 +357,24 @@ class QuorumSegmentWriter:
         block = self._blocks.get(number)
         return None if block is None else block.buffer
 
-    def acknowledged(self, pipe: ReplicaPipe, number: int) -> None:
+    def acknowledged(self, pipe: CopyPipe, number: int) -> None:
         if pipe.index in self.pipeline.lost:
             return  # a lost replica may have forgotten the block since [L24]
         self._advance(rules.Acked(member=pipe.index, number=number))
         if self.pipeline.lac >= self._first:
             self._release()
 
-    def stopped(self, pipe: ReplicaPipe) -> None:
+    def stopped(self, pipe: CopyPipe) -> None:
         self._advance(rules.Stopped(member=pipe.index))
 
-    def lose(self, pipe: ReplicaPipe, *, has_forgotten: bool) -> None:
+    def lose(self, pipe: CopyPipe, *, has_forgotten: bool) -> None:
         if pipe.index in self.pipeline.lost:
             return
         self._why = f"too few replicas are left ({pipe.peer.why})"
         self._advance(rules.Lost(member=pipe.index, has_forgotten=has_forgotten))
-        self._drop_replica(pipe)
+        self._drop_copy(pipe)
 
-    def _drop_replica(self, pipe: ReplicaPipe) -> None:
+    def _drop_copy(self, pipe: CopyPipe) -> None:
         pipe.stop()
         self._release()
         if self._has_lost_quorum():
@@ -382,7 +382,7 @@ class QuorumSegmentWriter:
         else:
             self.suspect()
 
-    def linked(self, pipe: ReplicaPipe) -> None:
+    def linked(self, pipe: CopyPipe) -> None:
         if self.pipeline.lac != NO_BLOCK:
             self._watch.tell_soon(self)
 
@@ -452,7 +452,7 @@ class QuorumSegmentWriter:
             if pipe.is_lost or self._is_late(pipe, now_ms) or pipe.peer.is_full()
         )
 
-    def _is_late(self, pipe: ReplicaPipe, now_ms: float) -> bool:
+    def _is_late(self, pipe: CopyPipe, now_ms: float) -> bool:
         """Whether a replica has been unreachable, or has left a block unanswered, for too long."""
         if pipe.is_lost:
             return False
