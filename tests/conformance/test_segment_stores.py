@@ -62,7 +62,7 @@ class TestObjectOnS3(SegmentStoreSuite):
 
 
 class TestQuorumOnSmallNodes(SegmentStoreSuite):
-    """On nodes that are little more than ``log/rules/replica.py``."""
+    """On nodes that are little more than ``log/rules/segment_copy.py``."""
 
     lags = True
 

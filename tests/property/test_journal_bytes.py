@@ -29,7 +29,7 @@ from woodpecker.log.formats.journal import (
     seed_of,
 )
 from woodpecker.log.formats.journal_walk import Ask, Ending, Found, walk
-from woodpecker.log.rules.replica import FenceMark
+from woodpecker.log.rules.segment_copy import FenceMark
 
 HOME = "0f" * 16
 NUMBER = 12

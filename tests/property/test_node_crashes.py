@@ -19,7 +19,7 @@ from woodpecker.log.formats.messages import Append, Appended, Fence, RefusedRepl
 from woodpecker.log.journal.disk import UNIT_BYTES
 from woodpecker.log.journal.node import Node
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import CopyVerdict
+from woodpecker.log.rules.segment_copy import CopyVerdict
 from woodpecker.testing.virtual import VirtualRuntime, run
 
 REFUSALS = (

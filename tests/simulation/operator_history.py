@@ -36,7 +36,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import Roll
 from woodpecker.streaming.requests.retention import GetDefaultRetention, SetDefaultRetention
-from woodpecker.testing.sim import places
+from woodpecker.testing.sim import adapters
 from woodpecker.tools.repair.log_holds import resume_retention
 from woodpecker.tools.repair.report import Findings
 from woodpecker.tools.repair.store import apply_repair, plan_repair
@@ -248,8 +248,8 @@ class History(Story):
 
         async def work():
             # The command opens a store whose metadata is lost.
-            with patch.object(places, "check_store", AsyncMock()):
-                env = await (adapters := machine.places()).open()
+            with patch.object(adapters, "check_store", AsyncMock()):
+                env = await (opened := machine.places()).open()
             try:
                 plan = await plan_repair(env, **options)
                 findings = await apply_repair(env, plan) if plan.findings.changes else plan.findings
@@ -257,7 +257,7 @@ class History(Story):
                 if "repair again" not in str(error):
                     raise
                 findings = Findings(problems=[str(error)])
-            await adapters.close()
+            await opened.close()
             return findings
 
         machine.task = machine.process.start(work(), "repair")

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from woodpecker.app.cluster import Cluster
 from woodpecker.app.store.adapters import etcd_store_for, object_store_for, race_bucket
+from woodpecker.app.store.claims import Claims, GuardedStore
 from woodpecker.app.store.directory import (
     BUFFER_DIR,
     DATA_ENTRIES,
@@ -35,7 +36,6 @@ from woodpecker.app.store.marker import (
     store_at,
 )
 from woodpecker.app.store.pairing import PairingNotes
-from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
 from woodpecker.base.host.filesystems import file_system_of, is_local
 from woodpecker.base.host.system import require_linux

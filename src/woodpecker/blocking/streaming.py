@@ -57,7 +57,7 @@ from woodpecker.streaming.client.queues import shared
 from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Plan
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read import deliveries
-from woodpecker.streaming.client.read.places import StartInput, StartsInput, StopInput
+from woodpecker.streaming.client.read.bounds import StartInput, StartsInput, StopInput
 from woodpecker.streaming.client.replicas.replica import ApplyList, ReplicaOptions
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module

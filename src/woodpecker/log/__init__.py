@@ -9,7 +9,7 @@ like any other, so failures and recovery have only one path.
 
 ``write/pacer.py`` can delay a block that is not full: to limit the cost of requests (``log/rules/costs.py``),
 and on a distant bucket so that the clients of the service who were just answered do not miss it
-(``log/rules/hold.py``).
+(``log/rules/block_delay.py``).
 
 ``upkeep/background.py`` runs one task per client, under a lease: ``upkeep/sealing.py``, ``upkeep/retention.py``,
 ``upkeep/paging.py`` and ``upkeep/collect.py``. LogStore nodes do the same for the segments that they hold

@@ -25,7 +25,7 @@ from woodpecker.log.formats.journal import (
     seed_of,
 )
 from woodpecker.log.formats.journal_walk import Ask, walk
-from woodpecker.log.rules.replica import CopyState, FenceMark
+from woodpecker.log.rules.segment_copy import CopyState, FenceMark
 
 LOG_ID = HOME = "0123456789abcdef" * 2
 CURRENT = "fedcba9876543210" * 2

@@ -85,7 +85,7 @@ async def test_a_lost_buffer_disk_loses_only_what_was_not_sealed(tmp_path, monke
                 await asyncio.sleep(0.05)
         shutil.rmtree(tmp_path / "buffer")
         # A loss is accepted only after a restart of the machine, which ends every old writer.
-        monkeypatch.setattr("woodpecker.log.segments.file.place.boot_id", lambda: "88" * 16)
+        monkeypatch.setattr("woodpecker.log.segments.file.directory.boot_id", lambda: "88" * 16)
         async with wp.connect(where["path"], buffer=(tmp_path / "new").as_uri()) as other:
             report = await (await other.open_log(LOG)).recover(accept_loss=True)
         assert report.loss is not None

@@ -23,7 +23,7 @@ from woodpecker.log.journal.disk_files import DirectoryDisk
 from woodpecker.log.journal.node import Node
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules import spares
-from woodpecker.log.rules.replica import CopyVerdict
+from woodpecker.log.rules.segment_copy import CopyVerdict
 
 ROOT = Path(__file__).resolve().parents[3]
 LIVES = 12

@@ -48,7 +48,7 @@ from woodpecker.log.formats.messages import (
 )
 from woodpecker.log.rpc.base import Answer, Handler, Link, Responder, Server, Transport
 from woodpecker.log.rules.manifest import End
-from woodpecker.log.rules.replica import CopyVerdict, Target, Tip
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target, Tip
 
 TARGET = Target(log_id="1" * 32, segment_id=3, epoch=7, incarnation="2" * 32)
 TIP = Tip(number=4, end_seq=99, digest=b"d" * 16)

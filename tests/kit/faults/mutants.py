@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from woodpecker.log.rules import node_disk, quorum_append, quorum_recovery, replica
+from woodpecker.log.rules import node_disk, quorum_append, quorum_recovery, segment_copy
 from woodpecker.log.segments.file.side import SideFile
 from woodpecker.log.segments.object import store as object_kind
 from woodpecker.log.write.writer import LogWriter
@@ -76,7 +76,7 @@ def vote_with_an_empty_disk() -> None:
 
 def take_blocks_behind_the_fence() -> None:
     """A node goes on taking blocks from the old writer, and answers them."""
-    on_append = replica.on_append
+    on_append = segment_copy.on_append
 
     def unfenced(me: Any, floor: int, copy: Any, target: Any, block: Any) -> Any:
         if copy is None or copy.fence is None:
@@ -86,8 +86,8 @@ def take_blocks_behind_the_fence() -> None:
             return decision
         return replace(decision, state=replace(decision.state, fence=copy.fence))
 
-    _swap(replica, "on_append", unfenced)
-    _swap(replica, "answers_writer", lambda _: True)
+    _swap(segment_copy, "on_append", unfenced)
+    _swap(segment_copy, "answers_writer", lambda _: True)
 
 
 def forget_fences() -> None:

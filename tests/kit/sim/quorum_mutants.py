@@ -14,10 +14,10 @@ from tests.kit.sim.mutants import Patches, mutant
 
 from woodpecker.log.formats.journal import Kind
 from woodpecker.log.journal import node, reading, replay, writing
-from woodpecker.log.rules import node_disk, quorum_append, replica, silent_writers
+from woodpecker.log.rules import node_disk, quorum_append, segment_copy, silent_writers
 from woodpecker.log.rules import quorum_recovery as recovery_rules
 from woodpecker.log.rules.quorum_recovery import Decided
-from woodpecker.log.rules.replica import CopyState, CopyVerdict, Decision, Tip, Vote
+from woodpecker.log.rules.segment_copy import CopyState, CopyVerdict, Decision, Tip, Vote
 from woodpecker.log.segments.quorum import recovery as quorum_recovery
 
 # --- nodes ---------------------------------------------------------------------------------------------
@@ -41,7 +41,7 @@ def ack_before_sync() -> Patches:
 
 @mutant("a fenced node takes nothing more from the writer", "quorum")
 def fenced_node_takes_blocks() -> Patches:
-    append = replica.on_append
+    append = segment_copy.on_append
 
     def lax(me: Any, floor: int, copy: CopyState | None, target: Any, block: Any) -> Decision:
         bare = None if copy is None else structs.replace(copy, fence=None)
@@ -62,11 +62,11 @@ def fenced_node_answers_queued_blocks() -> Patches:
 def block_accepted_with_a_gap() -> Patches:
     def take(copy: CopyState, block: Any) -> Decision:
         if block.number <= copy.last:
-            return replica._decide(CopyVerdict.WAIT, copy)
+            return segment_copy._decide(CopyVerdict.WAIT, copy)
         tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
-        return replica._decide(CopyVerdict.STORE, structs.replace(copy, queued=tip))
+        return segment_copy._decide(CopyVerdict.STORE, structs.replace(copy, queued=tip))
 
-    return [(replica, "_take", take)]
+    return [(segment_copy, "_take", take)]
 
 
 @mutant("a node forgets blocks, never fences", "quorum")

@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine
 from itertools import count
 from typing import Any, TypeVar
 
+from tests.kit.sim.adapters import PlacesWithNodes
 from tests.kit.sim.fleet import Fleet
-from tests.kit.sim.places import PlacesWithNodes
 from tests.kit.sim.world import World
 
 from woodpecker.log.client import Client

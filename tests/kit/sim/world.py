@@ -10,8 +10,8 @@ from typing import Any
 from tests.kit.history.checkers import Violation
 from tests.kit.history.events import Event
 from tests.kit.history.recorder import Recorder
+from tests.kit.sim.adapters import PlacesWithNodes
 from tests.kit.sim.network import MemoryNetwork
-from tests.kit.sim.places import PlacesWithNodes
 from tests.kit.sim.witness import Witness
 
 from woodpecker.log.rules.ids import Kind

@@ -280,7 +280,7 @@ async def test_a_store_moved_to_another_kind_of_file_system_goes_on(tmp_path, mo
     def lie_on(kind):
         monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: kind == "local")
         monkeypatch.setattr(
-            "woodpecker.log.segments.file.place.file_system_of",
+            "woodpecker.log.segments.file.directory.file_system_of",
             lambda _: "ext4" if kind == "local" else "overlay",
         )
 
@@ -330,8 +330,8 @@ async def test_a_killed_writers_store_is_read_and_goes_on_on_another_machine(tmp
         shutil.copytree(tmp_path / "a", tmp_path / "b")  # the machine is lost now
         await writer.close()
     (tmp_path / "id").write_text("f" * 32)
-    monkeypatch.setattr("woodpecker.log.segments.file.place._MACHINE_ID", tmp_path / "id")
-    monkeypatch.setattr("woodpecker.log.segments.file.place.boot_id", lambda: "9" * 32)
+    monkeypatch.setattr("woodpecker.log.segments.file.directory._MACHINE_ID", tmp_path / "id")
+    monkeypatch.setattr("woodpecker.log.segments.file.directory.boot_id", lambda: "9" * 32)
     assert await read_all(tmp_path / "b", read_only=True) == [b"paid"]
     await one_log(tmp_path / "b")
     assert await read_all(tmp_path / "b") == [b"paid", b"paid"]

@@ -11,7 +11,7 @@ from tests.unit.kafka.test_transaction_writes import commit, in_one_log
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.log.rules.hold import Hold
+from woodpecker.log.rules.block_delay import Hold
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.streaming.node.kit import Cluster, Site
 
 from woodpecker import connect
-from woodpecker.log.rules.hold import HOLD_MS
+from woodpecker.log.rules.block_delay import HOLD_MS
 from woodpecker.log.write.batch_queue import BatchQueue
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time

@@ -16,7 +16,7 @@ import woodpecker as wp
 from woodpecker.errors import AlreadyExists, Fenced, InvalidRequest
 from woodpecker.streaming import Where
 from woodpecker.streaming.client.connection.calls import ask_owner
-from woodpecker.streaming.client.read.places import parse_start
+from woodpecker.streaming.client.read.bounds import parse_start
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core.channels.partitioning import partition_of

@@ -10,7 +10,7 @@ from tests.kit.sim.node_witness import NodeWitness
 from woodpecker.log.formats.messages import Append, Appended, Fence, Repair, Stored, Voted
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
 from woodpecker.log.rules.manifest import Ensemble, Member, Segment
-from woodpecker.log.rules.replica import Target
+from woodpecker.log.rules.segment_copy import Target
 
 NODES = ("n1", "n2", "n3")
 TARGET = Target(log_id="id", segment_id=0, epoch=1, incarnation="first")

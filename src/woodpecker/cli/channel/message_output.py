@@ -26,7 +26,7 @@ from woodpecker.streaming.client.channel import Channel, consume_parts, consume_
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.queues.opening import SharedOptions
-from woodpecker.streaming.client.read.places import parse_stop
+from woodpecker.streaming.client.read.bounds import parse_stop
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.tables.schemas.avro_types import RECORD_NAME
 from woodpecker.tables.schemas.decoder import Decoder, Undecodable

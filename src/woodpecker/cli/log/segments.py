@@ -76,7 +76,7 @@ def show(ctx: typer.Context, name: Name, segment_id: SegmentId) -> None:
     For a segment in mode quorum, this includes the lag of each replica, and who fenced it and why.
     """
     from woodpecker.app.client import cluster_of
-    from woodpecker.cli.log.replicas import inspect_copies
+    from woodpecker.cli.log.segment_copies import inspect_copies
 
     session: Session = ctx.obj
 

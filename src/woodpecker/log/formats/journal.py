@@ -47,7 +47,7 @@ from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.header import HEADER_BYTES as BLOCK_HEADER_BYTES
 from woodpecker.log.formats.header import MAX_BLOCK_BYTES
 from woodpecker.log.rules.ids import MAX_NAME_CHARS, NO_BLOCK
-from woodpecker.log.rules.replica import CopyState, FenceMark
+from woodpecker.log.rules.segment_copy import CopyState, FenceMark
 
 UNIT_BYTES = 4096
 RECORD_BYTES = 88  # of a record's header

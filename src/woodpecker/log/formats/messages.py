@@ -17,7 +17,7 @@ import msgspec
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.proofs import Proof
-from woodpecker.log.rules.replica import CopyVerdict, Target, Tip
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target, Tip
 
 WIRE_VERSION = 1
 

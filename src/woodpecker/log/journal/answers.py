@@ -5,7 +5,7 @@ from __future__ import annotations
 from woodpecker.errors import Conflict, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.log.formats.messages import RefusedReply
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import CopyVerdict, Target
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target
 
 _MEANING = {
     CopyVerdict.FENCED: (Fenced.code, "another writer has ended this segment"),

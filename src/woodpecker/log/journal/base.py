@@ -12,7 +12,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.proofs import Proof
-from woodpecker.log.rules.replica import Identity
+from woodpecker.log.rules.segment_copy import Identity
 
 
 class Maintenance(Protocol):

@@ -1,6 +1,6 @@
 """Tracks a node's segment copies by log, and which journal files hold their blocks.
 
-This is only bookkeeping. ``log/rules/replica.py`` decides what a copy accepts.
+This is only bookkeeping. ``log/rules/segment_copy.py`` decides what a copy accepts.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from woodpecker.log.formats.header import BlockHeader
 from woodpecker.log.formats.journal import RECORD_BYTES, aligned
 from woodpecker.log.journal.block_index import BlockIndex, RecordAddress
-from woodpecker.log.rules.replica import CopyState, new_floor
+from woodpecker.log.rules.segment_copy import CopyState, new_floor
 
 
 class Copy:

@@ -55,7 +55,7 @@ from woodpecker.log.journal.upkeep import JournalUpkeep
 from woodpecker.log.journal.writing import Writing
 from woodpecker.log.rpc.base import Responder
 from woodpecker.log.rules.node_disk import SyncedRecord
-from woodpecker.log.rules.replica import Identity, new_floor
+from woodpecker.log.rules.segment_copy import Identity, new_floor
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Event
 

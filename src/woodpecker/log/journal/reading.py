@@ -1,4 +1,4 @@
-"""The read path of a node. ``log/rules/replica.py`` decides which blocks readers may see."""
+"""The read path of a node. ``log/rules/segment_copy.py`` decides which blocks readers may see."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.rpc.base import Responder
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import Identity, readable, refusal
+from woodpecker.log.rules.segment_copy import Identity, readable, refusal
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Event
 

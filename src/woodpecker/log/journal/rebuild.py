@@ -3,7 +3,7 @@
 Records are processed in order, but a block that was moved appears after its successors, and its
 original file may be gone. So blocks are collected by number and checked at the end. A copy has lost
 blocks if any is missing up to the highest number that a record mentions. It then keeps the blocks
-before the first hole, and is marked *unsure* (``log/rules/replica.py``).
+before the first hole, and is marked *unsure* (``log/rules/segment_copy.py``).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from woodpecker.log.formats.journal_walk import Found
 from woodpecker.log.journal.block_index import BlockIndex, RecordAddress
 from woodpecker.log.journal.copies import Copies
 from woodpecker.log.rules.ids import NO_BLOCK, NO_ENTRY
-from woodpecker.log.rules.replica import CopyState, Tip, new_floor, on_end, on_lac
+from woodpecker.log.rules.segment_copy import CopyState, Tip, new_floor, on_end, on_lac
 
 
 class Rebuild:

@@ -31,7 +31,7 @@ from woodpecker.log.rpc.base import Responder
 from woodpecker.log.rules.ids import NO_BLOCK, check_name
 from woodpecker.log.rules.lone_append import STREAK_BLOCKS
 from woodpecker.log.rules.node_disk import DiskState
-from woodpecker.log.rules.replica import (
+from woodpecker.log.rules.segment_copy import (
     BlockIn,
     CopyState,
     CopyVerdict,
@@ -56,7 +56,7 @@ MAX_NUMBER = 1 << 62
 class Writing:
     """Handles the requests that change a node's segment copies.
 
-    It holds no rules: ``log/rules/replica.py`` decides how a copy changes and what the response is. Each
+    It holds no rules: ``log/rules/segment_copy.py`` decides how a copy changes and what the response is. Each
     request is validated, put in the journal and applied to the copy, and is answered once the
     journal is synced [L17] [L20].
 

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 
 from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.rules.manifest import Manifest, Segment
-from woodpecker.log.rules.replica import Identity
+from woodpecker.log.rules.segment_copy import Identity
 
 FORGET_ALL = 1 << 62
 """Floor of a log that is gone: above every segment id."""

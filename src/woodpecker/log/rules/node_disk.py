@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.log.rules.replica import Identity
+from woodpecker.log.rules.segment_copy import Identity
 
 Scar = tuple[int, int]
 """Number of a journal file and the offset in it where records may be missing."""

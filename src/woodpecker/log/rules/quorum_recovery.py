@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.quorum import fence_cover
-from woodpecker.log.rules.replica import Tip, Vote
+from woodpecker.log.rules.segment_copy import Tip, Vote
 
 
 class Undecided(Struct, frozen=True, kw_only=True, gc=False):

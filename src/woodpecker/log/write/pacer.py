@@ -1,6 +1,6 @@
 """Holds back blocks that are not full, so that more entries share a request.
 
-``log/rules/costs.py`` and ``log/rules/hold.py`` have the rules.
+``log/rules/costs.py`` and ``log/rules/block_delay.py`` have the rules.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from woodpecker.base.runtime.runtime import Runtime
+from woodpecker.log.rules.block_delay import Hold
 from woodpecker.log.rules.costs import due_ms, paid_until, spaced_until
-from woodpecker.log.rules.hold import Hold
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.write.segment_chain import SegmentChain
 

@@ -21,7 +21,7 @@ from woodpecker.server.console.login import VISITOR
 from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Tick
-from woodpecker.streaming.client.read.places import StartInput
+from woodpecker.streaming.client.read.bounds import StartInput
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import Position

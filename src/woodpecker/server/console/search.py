@@ -26,7 +26,7 @@ from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, s
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Message, Tick
-from woodpecker.streaming.client.read.places import parse_start
+from woodpecker.streaming.client.read.bounds import parse_start
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import ReadPoint
 

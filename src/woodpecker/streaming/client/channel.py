@@ -20,15 +20,7 @@ from woodpecker.streaming.client.options import checked_credit_bytes
 from woodpecker.streaming.client.policy import Compaction, compaction_of
 from woodpecker.streaming.client.queues.opening import SharedOptions
 from woodpecker.streaming.client.queues.shared import SharedSubscription
-from woodpecker.streaming.client.read.consumer import Asked
-from woodpecker.streaming.client.read.deliveries import (
-    EARLIEST,
-    BatchConsumption,
-    BatchesAndSignals,
-    ChannelDeliveries,
-    Consumption,
-)
-from woodpecker.streaming.client.read.places import (
+from woodpecker.streaming.client.read.bounds import (
     StartInput,
     StartsInput,
     StopInput,
@@ -36,6 +28,14 @@ from woodpecker.streaming.client.read.places import (
     parse_start,
     parse_starts,
     parse_stop,
+)
+from woodpecker.streaming.client.read.consumer import Asked
+from woodpecker.streaming.client.read.deliveries import (
+    EARLIEST,
+    BatchConsumption,
+    BatchesAndSignals,
+    ChannelDeliveries,
+    Consumption,
 )
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
 from woodpecker.streaming.client.write.names import PartitionProducer

@@ -10,7 +10,7 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.queues.admin import QueueAdmin
-from woodpecker.streaming.client.read.places import StartInput, parse_lasting_start
+from woodpecker.streaming.client.read.bounds import StartInput, parse_lasting_start
 from woodpecker.streaming.client.subscriptions.admin import (
     Lag,
     SubscriptionAdmin,

@@ -15,10 +15,10 @@ from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Event as Happening
 from woodpecker.observability.names import Span
+from woodpecker.testing.sim.adapters import Places
 from woodpecker.testing.sim.line import Line, Server
 from woodpecker.testing.sim.loop import Process, SimLoop
 from woodpecker.testing.sim.objects import SimObjectStore
-from woodpecker.testing.sim.places import Places
 from woodpecker.testing.sim.records import SimMetadata
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Fault, Weather

@@ -44,7 +44,7 @@ from tests.kit.model.quorum.writer import Change, Link, WriterMoves
 
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.quorum_recovery import Contradiction, Decided
-from woodpecker.log.rules.replica import Vote
+from woodpecker.log.rules.segment_copy import Vote
 
 Code = tuple[int, ...]  # a state
 Move = tuple[object, ...]

@@ -9,12 +9,12 @@ from tests.kit.model.quorum.node import tip
 
 from woodpecker.log.rules import quorum_append as append
 from woodpecker.log.rules import quorum_recovery as recovery
-from woodpecker.log.rules import replica as node
+from woodpecker.log.rules import segment_copy as node
 from woodpecker.log.rules import silent_writers
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.quorum_append import Effect, Event, Fail, Pipeline
 from woodpecker.log.rules.quorum_recovery import Decided, Undecided
-from woodpecker.log.rules.replica import (
+from woodpecker.log.rules.segment_copy import (
     BlockIn,
     CopyState,
     CopyVerdict,

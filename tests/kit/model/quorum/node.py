@@ -1,4 +1,4 @@
-"""One member in the model: its copy of the segment, by the functions of ``log/rules/replica.py``.
+"""One member in the model: its copy of the segment, by the functions of ``log/rules/segment_copy.py``.
 
 A node is a value: who it is, its floor, the copy, what is in its journal and not yet on the disk. The
 journal is written and synced from the front, one record at a time (a group that is synced at once is
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tests.kit.model.quorum.rules import Rules
 
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import (
+from woodpecker.log.rules.segment_copy import (
     BlockIn,
     CopyState,
     CopyVerdict,

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from woodpecker.log.rules import quorum_append, quorum_recovery, replica, silent_writers
+from woodpecker.log.rules import quorum_append, quorum_recovery, segment_copy, silent_writers
 from woodpecker.log.rules.manifest import Segment
 from woodpecker.log.rules.quorum_append import Effect, Event, Pipeline
 from woodpecker.log.rules.quorum_recovery import Decided, Undecided
-from woodpecker.log.rules.replica import (
+from woodpecker.log.rules.segment_copy import (
     BlockIn,
     CopyState,
     Decision,
@@ -36,21 +36,21 @@ def _drained(pipeline: Pipeline) -> int | None:
 class Rules:
     """Each rule of the protocol that the model can be run without."""
 
-    # log/rules/replica.py
+    # log/rules/segment_copy.py
     on_append: Callable[[Identity, int, CopyState | None, Target, BlockIn], Decision] = (
-        replica.on_append
+        segment_copy.on_append
     )
     on_repair: Callable[[Identity, int, CopyState | None, Target, BlockIn, int], Decision] = (
-        replica.on_repair
+        segment_copy.on_repair
     )
     on_fence: Callable[[Identity, int, CopyState | None, Target, FenceMark], Decision] = (
-        replica.on_fence
+        segment_copy.on_fence
     )
-    answers_writer: Callable[[CopyState], bool] = replica.answers_writer
-    is_voting: Callable[[CopyState], bool] = replica.is_voting
-    vote: Callable[[Identity, CopyState], Vote] = replica.vote
-    readable: Callable[[CopyState, int | None], int] = replica.readable
-    new_floor: Callable[[int, int], int] = replica.new_floor
+    answers_writer: Callable[[CopyState], bool] = segment_copy.answers_writer
+    is_voting: Callable[[CopyState], bool] = segment_copy.is_voting
+    vote: Callable[[Identity, CopyState], Vote] = segment_copy.vote
+    readable: Callable[[CopyState, int | None], int] = segment_copy.readable
+    new_floor: Callable[[int, int], int] = segment_copy.new_floor
     # log/rules/quorum_append.py
     step: Callable[[Pipeline, Event], tuple[Pipeline, tuple[Effect, ...]]] = quorum_append.step
     # log/rules/quorum_recovery.py

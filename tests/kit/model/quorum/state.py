@@ -7,7 +7,7 @@ from typing import Generic, NamedTuple, TypeVar
 from tests.kit.model.quorum.node import Node
 
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import Vote
+from woodpecker.log.rules.segment_copy import Vote
 from woodpecker.log.rules.silent_writers import Report
 
 T = TypeVar("T")

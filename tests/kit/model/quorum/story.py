@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.kit.model.quorum.node import Record
 
-from woodpecker.log.rules.replica import Vote
+from woodpecker.log.rules.segment_copy import Vote
 
 
 def told(move: tuple[Any, ...]) -> str:

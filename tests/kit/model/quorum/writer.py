@@ -23,7 +23,7 @@ from woodpecker.log.rules.quorum_append import (
     Stopped,
     Submit,
 )
-from woodpecker.log.rules.replica import CopyVerdict
+from woodpecker.log.rules.segment_copy import CopyVerdict
 
 STOPPED = (CopyVerdict.FENCED, CopyVerdict.GONE)
 LOST = (CopyVerdict.FOREIGN, CopyVerdict.RETIRED)

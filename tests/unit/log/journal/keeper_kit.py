@@ -22,7 +22,7 @@ from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.log.rules.commands import CreateLog
 from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.rules.manifest import Ensemble, Manifest, Member, Options, Place, Segment
-from woodpecker.log.rules.replica import Identity
+from woodpecker.log.rules.segment_copy import Identity
 from woodpecker.log.segments.base import ReadManifest, SegmentRef, SegmentWriter
 from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.storage.base import ObjectStore

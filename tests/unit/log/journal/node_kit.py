@@ -30,7 +30,7 @@ from woodpecker.log.journal.node import Node
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.node_disk import SyncedRecord
-from woodpecker.log.rules.replica import CopyVerdict, Target
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target
 from woodpecker.testing.virtual import VirtualRuntime
 
 FILE_BYTES = 1 << 20

@@ -39,7 +39,7 @@ from woodpecker.log.formats.messages import (
 )
 from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.proofs import Proof
-from woodpecker.log.rules.replica import CopyVerdict, Target
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target
 from woodpecker.testing.virtual import on_virtual_time
 
 # --- blocks ---

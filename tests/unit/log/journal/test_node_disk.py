@@ -31,7 +31,7 @@ from woodpecker.log.formats.messages import (
     Tell,
 )
 from woodpecker.log.journal.node import Node
-from woodpecker.log.rules.replica import CopyVerdict
+from woodpecker.log.rules.segment_copy import CopyVerdict
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- starts ---

@@ -24,7 +24,7 @@ from woodpecker.log.journal.journal import FULL_BYTES, Journal
 from woodpecker.log.journal.settings import NodeSettings
 from woodpecker.log.journal.tail_cache import TailCache
 from woodpecker.log.rules.node_disk import NO_JOURNAL, DiskState, new_disk, started
-from woodpecker.log.rules.replica import CopyState
+from woodpecker.log.rules.segment_copy import CopyState
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 # --- block index ---

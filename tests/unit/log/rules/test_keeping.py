@@ -20,7 +20,7 @@ from woodpecker.log.rules.keeping import (
     seal_delay_ms,
 )
 from woodpecker.log.rules.manifest import End, Ensemble, Grave, Manifest, Member, Sealed, Segment
-from woodpecker.log.rules.replica import Identity
+from woodpecker.log.rules.segment_copy import Identity
 
 ME = Identity(node="n2", incarnation="now", past=frozenset({"before"}))
 LOG, OTHER = "a" * 32, "b" * 32

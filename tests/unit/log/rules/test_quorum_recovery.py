@@ -13,7 +13,7 @@ from woodpecker.log.rules.quorum_recovery import (
     is_safe,
     to_repair,
 )
-from woodpecker.log.rules.replica import Tip, Vote
+from woodpecker.log.rules.segment_copy import Tip, Vote
 
 
 def vote(number: int, *, complete: bool = True, lac: int = NO_BLOCK, digest: int = 0) -> Vote:

@@ -1,4 +1,4 @@
-"""LogStore nodes made of ``log/rules/replica.py`` and a list, on the network in memory: small, and scriptable.
+"""LogStore nodes made of ``log/rules/segment_copy.py`` and a list, on the network in memory: small, and scriptable.
 
 Not the node (``logstore/``): it has no journal, and a test can see and change everything it has.
 """
@@ -41,11 +41,11 @@ from woodpecker.log.formats.messages import (
     Welcome,
 )
 from woodpecker.log.rpc.base import Responder
-from woodpecker.log.rules import replica as rules
+from woodpecker.log.rules import segment_copy as rules
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.manifest import Ensemble, Manifest, Member
 from woodpecker.log.rules.quorum import ack_quorum
-from woodpecker.log.rules.replica import (
+from woodpecker.log.rules.segment_copy import (
     BlockIn,
     CopyState,
     CopyVerdict,

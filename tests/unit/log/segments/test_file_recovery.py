@@ -18,7 +18,7 @@ from woodpecker.log.rules.manifest import FilePlace
 from woodpecker.log.rules.register import GrantProducer
 from woodpecker.log.segments.base import SegmentRef
 from woodpecker.log.segments.file import append as file_append
-from woodpecker.log.segments.file import place as file_place
+from woodpecker.log.segments.file import directory as file_place
 from woodpecker.log.segments.file import side as file_side
 from woodpecker.log.segments.file.aligned import Window
 from woodpecker.log.segments.file.store import FileSegments

@@ -12,7 +12,7 @@ from tests.unit.log.segments.quorum_kit import FakeCluster, FakeNode, a_cluster
 from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.log.formats.header import parse_header
 from woodpecker.log.rules.register import GrantProducer
-from woodpecker.log.rules.replica import CopyState, Tip
+from woodpecker.log.rules.segment_copy import CopyState, Tip
 from woodpecker.log.segments.quorum import recovery as quorum_recovery
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -11,7 +11,7 @@ from tests.unit.log.segments.quorum_kit import FakeCluster, FakeNode, a_cluster
 
 from woodpecker.errors import Closed, Fenced, NotWritten, OutcomeUnknown, Overloaded, Unavailable
 from woodpecker.log.formats.messages import Fence
-from woodpecker.log.rules.replica import Target
+from woodpecker.log.rules.segment_copy import Target
 from woodpecker.log.segments.quorum import pipe as quorum_pipe
 from woodpecker.log.segments.quorum import watch as quorum_watch
 from woodpecker.log.segments.quorum import writer as quorum_writer

@@ -14,8 +14,8 @@ from tests.unit.streaming.client.kit import Service, refusal, serving, split
 from woodpecker.errors import Closed, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.streaming import Message, Position, StreamingClient, Tick, TickSignal
 from woodpecker.streaming.client.messages import as_where
+from woodpecker.streaming.client.read.bounds import StartInput, StopInput, parse_start, parse_stop
 from woodpecker.streaming.client.read.consumer import share_of
-from woodpecker.streaming.client.read.places import StartInput, StopInput, parse_start, parse_stop
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm, Where
 from woodpecker.streaming.frames import Batch, Credit, Messages, Subscribe, Unsubscribe

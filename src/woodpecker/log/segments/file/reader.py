@@ -18,8 +18,8 @@ from woodpecker.log.formats.block import Block, BlockHeader
 from woodpecker.log.rules.file_rules import Position, padded
 from woodpecker.log.rules.ids import State
 from woodpecker.log.segments.base import SegmentRef
+from woodpecker.log.segments.file.directory import BufferDirectory
 from woodpecker.log.segments.file.index import Index
-from woodpecker.log.segments.file.place import BufferDirectory
 from woodpecker.log.segments.file.recovery import (
     end_after_reboot,
     first_position,

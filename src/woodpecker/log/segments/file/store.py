@@ -1,7 +1,7 @@
 """The store for kind ``file``, in which an unsealed segment is one local append-only file.
 
 A block is acknowledged once it is synced to that disk.
-``log/rules/file_rules.py`` has the rules, ``place.py`` the layout of the directory, and ``side.py`` that
+``log/rules/file_rules.py`` has the rules, ``directory.py`` the layout of the directory, and ``side.py`` that
 of the side file.
 """
 
@@ -30,8 +30,8 @@ from woodpecker.log.rules.spares import KEEP_MS
 from woodpecker.log.segments.base import ReadManifest, Recovered, SegmentRef, Survey, begun_by
 from woodpecker.log.segments.file.aligned import Buffers
 from woodpecker.log.segments.file.append import Appender
+from woodpecker.log.segments.file.directory import BufferDirectory
 from woodpecker.log.segments.file.index import Index, Indexes
-from woodpecker.log.segments.file.place import BufferDirectory
 from woodpecker.log.segments.file.reader import FileSource
 from woodpecker.log.segments.file.recovery import fence_lost, first_position, owner_of, recover
 from woodpecker.log.segments.file.seal import seal

@@ -10,7 +10,7 @@ from woodpecker.log.formats.compression import Buffer
 from woodpecker.log.formats.messages import Blocks, Read, RefusedReply, Request
 from woodpecker.log.rpc.base import Answer
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import CopyVerdict, Target
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target
 from woodpecker.log.segments.base import SegmentRef
 from woodpecker.log.segments.quorum.links import Links, Peer
 

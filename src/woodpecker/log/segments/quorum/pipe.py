@@ -12,7 +12,7 @@ from woodpecker.log.formats.messages import Advance, Append, Appended, RefusedRe
 from woodpecker.log.rpc.base import Answer, Link
 from woodpecker.log.rules import quorum_append as rules
 from woodpecker.log.rules.ids import NO_BLOCK
-from woodpecker.log.rules.replica import CopyVerdict, Target
+from woodpecker.log.rules.segment_copy import CopyVerdict, Target
 from woodpecker.log.segments.quorum.links import HARD, Peer
 
 PIPE_BYTES = 16 << 20  # limit on one segment's bytes in flight to one replica

@@ -24,7 +24,7 @@ from woodpecker.log.rules.manifest import End
 from woodpecker.log.rules.quorum import fence_cover
 from woodpecker.log.rules.quorum_recovery import Decided, Undecided
 from woodpecker.log.rules.register import BlockFacts
-from woodpecker.log.rules.replica import Tip, Vote
+from woodpecker.log.rules.segment_copy import Tip, Vote
 from woodpecker.log.segments.base import Recovered
 from woodpecker.log.segments.quorum.copies import MAX_READ_BYTES, Copies
 

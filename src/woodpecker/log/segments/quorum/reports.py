@@ -21,7 +21,7 @@ from woodpecker.log.formats.messages import Advance, Append, ListSegments, Statu
 from woodpecker.log.rpc.base import Answer, Link
 from woodpecker.log.rules import silent_writers as rules
 from woodpecker.log.rules.journal_proofs import proves
-from woodpecker.log.rules.replica import Target
+from woodpecker.log.rules.segment_copy import Target
 from woodpecker.log.rules.silent_writers import Report
 from woodpecker.log.segments.quorum.copies import Copies
 from woodpecker.log.segments.quorum.links import Peer

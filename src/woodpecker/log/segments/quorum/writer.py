@@ -23,7 +23,7 @@ from woodpecker.log.rules import quorum_append as rules
 from woodpecker.log.rules.ids import NO_BLOCK
 from woodpecker.log.rules.manifest import End, Ensemble, Manifest, Segment
 from woodpecker.log.rules.object_append import Fate
-from woodpecker.log.rules.replica import Target
+from woodpecker.log.rules.segment_copy import Target
 from woodpecker.log.rules.silent_writers import has_ended
 from woodpecker.log.segments.base import TAKEN_OVER, ReadManifest
 from woodpecker.log.segments.quorum.links import Peer

@@ -15,10 +15,10 @@ import pyarrow as pa
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming import unpacking
+from woodpecker.streaming.client.read.bounds import stop_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
-from woodpecker.streaming.client.read.places import stop_at
 from woodpecker.streaming.codec.kafka_records import RecordColumns, RecordHeaders
 from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.core.values import (

@@ -18,7 +18,7 @@ from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.streaming.client.connection.failures import ForeignPosition
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
-from woodpecker.streaming.client.read.places import start_at, stop_at
+from woodpecker.streaming.client.read.bounds import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.codec.kafka_compression import is_installed
 from woodpecker.streaming.codec.kafka_records import RecordColumns, read_head

@@ -17,11 +17,11 @@ from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerErr
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
+from woodpecker.streaming.client.read.bounds import position_of, start_at, stop_at
 from woodpecker.streaming.client.read.catching_up import Reached, catch_up, may_be_cut_off
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
-from woodpecker.streaming.client.read.places import position_of, start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import (
     ANYTHING,

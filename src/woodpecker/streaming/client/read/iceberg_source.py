@@ -16,9 +16,9 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
 from woodpecker.streaming.client.policy import compaction_of
 from woodpecker.streaming.client.read.arrow_source import ChannelSource, Gathered
+from woodpecker.streaming.client.read.bounds import parse_start, start_at, stop_at
 from woodpecker.streaming.client.read.consumer import Asked, Delivery
 from woodpecker.streaming.client.read.deliveries import Deliveries
-from woodpecker.streaming.client.read.places import parse_start, start_at, stop_at
 from woodpecker.streaming.client.subscriptions.admin import (
     RESET_TRIES,
     SubscriptionAdmin,

@@ -18,9 +18,9 @@ from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout, origin_of
 from woodpecker.streaming.client.messages import Message, tell_partition
+from woodpecker.streaming.client.read.bounds import start_at, stop_at
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
-from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels.growth import count_at
 from woodpecker.streaming.core.mirror.source import source_of

@@ -23,7 +23,7 @@ from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
-from woodpecker.streaming.client.read.places import start_at, stop_at
+from woodpecker.streaming.client.read.bounds import start_at, stop_at
 from woodpecker.streaming.client.replicas.ordered_reader import (
     NOWHERE,
     ReadPoints,

@@ -15,10 +15,10 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.queues.state import QueueState, state_of
+from woodpecker.streaming.client.read.bounds import start_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import BatchConsumption
-from woodpecker.streaming.client.read.places import start_at
 from woodpecker.streaming.core.subscriptions.acks import Acks
 from woodpecker.streaming.core.values import (
     ANYTHING,

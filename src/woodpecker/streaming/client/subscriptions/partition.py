@@ -26,11 +26,11 @@ from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import origin_of
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.read.bounds import start_at
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries, check_origin
 from woodpecker.streaming.client.read.growth_gate import GrowthGate
-from woodpecker.streaming.client.read.places import start_at
 from woodpecker.streaming.client.wakeup import Turns, Wakeup
 from woodpecker.streaming.core.channels.growth import Cuts, count_at
 from woodpecker.streaming.core.channels.modes import is_restored

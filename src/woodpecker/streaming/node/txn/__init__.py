@@ -22,7 +22,7 @@ transactions. ``kafka/api/transactions.py`` checks the permissions, and
    transaction as complete is written later, together with the next record of that transactional id.
 
 A transaction that spans logs would wait for the block in flight at each of these writes, so
-``writing.py`` has its blocks sent at once, within the allowance of ``log/rules/hold.py``.
+``writing.py`` has its blocks sent at once, within the allowance of ``log/rules/block_delay.py``.
 
 Readers and the archiver ask ``streaming/node/read/isolation.py`` which transactions are open and
 how the others ended. It follows only acknowledged records, by the rules of

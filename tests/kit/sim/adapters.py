@@ -14,7 +14,7 @@ from woodpecker.log.segments.base import SegmentStore
 from woodpecker.log.segments.quorum.store import QuorumSegments
 from woodpecker.log.storage.base import ObjectStore
 from woodpecker.observability.base import Observer
-from woodpecker.testing.sim.places import Places
+from woodpecker.testing.sim.adapters import Places
 from woodpecker.testing.sim.trace import Trace
 
 

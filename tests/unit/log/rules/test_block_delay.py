@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.log.rules.hold import HOLD_MS, Hold
+from woodpecker.log.rules.block_delay import HOLD_MS, Hold
 
 
 def after(batches=3, took_ms=60, in_flight=0):
