@@ -15,7 +15,7 @@ from typing import NamedTuple
 from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
-from woodpecker.streaming.core.archive.compaction import Hold
+from woodpecker.streaming.core.archive.compaction import TombstoneHold
 from woodpecker.tables.iceberg.core.progress import misses_tombstone
 
 TOMBSTONE, END = 1, 3
@@ -43,7 +43,7 @@ class State(NamedTuple):
 class Rules:
     """A mutant replaces one of these."""
 
-    keeps: Callable[[Hold, tuple[int, int], int], bool] = Hold.keeps
+    keeps: Callable[[TombstoneHold, tuple[int, int], int], bool] = TombstoneHold.keeps
     misses_tombstone: Callable[..., bool] = misses_tombstone
     checks_after_read: bool = True
     records_removal: bool = True
@@ -73,7 +73,7 @@ class TombstoneModel(Model[State]):
         if not state.has_stopped:
             yield from self._of_sink(state)
         yield "the subscription is deleted", state._replace(was_released=True)
-        hold = Hold() if state.was_released else Hold((state.held, 0))
+        hold = TombstoneHold() if state.was_released else TombstoneHold((state.held, 0))
         if not self._rules.keeps(hold, _AFTER_TOMBSTONE, TOMBSTONE + 1):
             yield "compaction decides to remove the tombstone", state._replace(is_doomed=True)
         if state.is_doomed:

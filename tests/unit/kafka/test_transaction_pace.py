@@ -11,7 +11,7 @@ from tests.unit.kafka.test_transaction_writes import commit, in_one_log
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.log.rules.block_delay import Hold
+from woodpecker.log.rules.block_delay import BlockDelay
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -65,8 +65,8 @@ async def busy_logs(cluster):
 @pytest.fixture
 def hurried(monkeypatch):
     """The times at which logs have hurried a block."""
-    times, note = [], Hold.hurried
-    monkeypatch.setattr(Hold, "hurried", lambda hold, ms: (times.append(ms), note(hold, ms)))
+    times, note = [], BlockDelay.hurried
+    monkeypatch.setattr(BlockDelay, "hurried", lambda hold, ms: (times.append(ms), note(hold, ms)))
     return times
 
 
@@ -102,7 +102,7 @@ async def test_nothing_is_hurried_within_one_log_or_while_puts_are_saved(reason,
 
 
 def test_a_log_hurries_eight_blocks_a_second_and_only_those_that_would_wait_long():
-    slow, fast, count = Hold(), Hold(), 0
+    slow, fast, count = BlockDelay(), BlockDelay(), 0
     slow.acknowledged(0, batches=1, took_ms=PUT_MS, in_flight=0)
     fast.acknowledged(0, batches=1, took_ms=5, in_flight=0)
     assert not fast.may_hurry(1, in_flight=1)

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.streaming.node.kit import Cluster, Site
 
 from woodpecker import connect
-from woodpecker.log.rules.block_delay import HOLD_MS
+from woodpecker.log.rules.block_delay import DELAY_MS
 from woodpecker.log.write.batch_queue import BatchQueue
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.testing.virtual import on_virtual_time
@@ -53,7 +53,7 @@ async def ms_of(future):
 
 
 @pytest.mark.parametrize(
-    ("put_ms", "returning", "expected_ms"), [(60, 3, 60), (60, 2, 60 + HOLD_MS - 5), (10, 2, 5)]
+    ("put_ms", "returning", "expected_ms"), [(60, 3, 60), (60, 2, 60 + DELAY_MS - 5), (10, 2, 5)]
 )
 @on_virtual_time
 async def test_a_block_waits_for_all_who_were_answered_but_not_long(put_ms, returning, expected_ms):

@@ -47,7 +47,7 @@ async def holding(env: Environment, name: str, log_id: str) -> AsyncIterator[Non
         yield
         return
     manifest = await env.catalog.read(name, log_id=log_id)
-    hold = _Hold(env, name, log_id, manifest.trim_point)
+    hold = _BackupHold(env, name, log_id, manifest.trim_point)
     renewing = None
     try:
         await hold.renew()
@@ -58,7 +58,7 @@ async def holding(env: Environment, name: str, log_id: str) -> AsyncIterator[Non
         await hold.release()
 
 
-class _Hold:
+class _BackupHold:
     """One holder's share in the cursor."""
 
     def __init__(self, env: Environment, name: str, log_id: str, position: int) -> None:

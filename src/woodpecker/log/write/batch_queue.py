@@ -88,7 +88,7 @@ class BatchQueue:
 
         Raises: InvalidRequest: the log rejects their timestamps.
         """
-        if self._pacer.is_holding:
+        if self._pacer.is_delaying:
             self._pacer.arrived(len(counts))
         if self._joins:
             self._queue.put_batches(None, payloads, headers, timestamps_us, counts, columns)

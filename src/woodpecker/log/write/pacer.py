@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.log.rules.block_delay import Hold
+from woodpecker.log.rules.block_delay import BlockDelay
 from woodpecker.log.rules.costs import due_ms, paid_until, spaced_until
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.write.segment_chain import SegmentChain
@@ -21,7 +21,7 @@ class Pacer:
     """Decides when a writer may send a block that is not full. Use it on the writer's event loop.
 
     Three things can delay a block, and they overlap: the log's stored options ``linger_ms`` and
-    ``max_cost_per_month``, a spacing that the owner of the writer sets while it runs, and the hold
+    ``max_cost_per_month``, a spacing that the owner of the writer sets while it runs, and the delay
     for clients that were just answered.
 
     Args:
@@ -33,14 +33,14 @@ class Pacer:
         last_put_ms: how long the PUT of a service's newest block took. Its reader may clear it.
         serves_clients: whether the log is one of the streaming service. Only such a log holds
             blocks, so only its writer calls ``acknowledged``.
-        is_holding: whether a hold may be on, so that ``arrived`` must be called.
+        is_delaying: whether a delay may be on, so that ``arrived`` must be called.
     """
 
     def __init__(self, runtime: Runtime, chain: SegmentChain, on_due: Callable[[], None]) -> None:
         self.spacing_ms = self.last_put_ms = 0.0
         self.blocks = 0
-        self.serves_clients = self.is_holding = False
-        self._hold = Hold()
+        self.serves_clients = self.is_delaying = False
+        self._delay = BlockDelay()
         self._runtime = runtime
         self._chain = chain
         self._on_due = on_due
@@ -52,7 +52,7 @@ class Pacer:
     @property
     def may_wait(self) -> bool:
         """Whether any block can be delayed at all."""
-        return self._chain.may_linger or self.spacing_ms > 0 or self.is_holding
+        return self._chain.may_linger or self.spacing_ms > 0 or self.is_delaying
 
     @property
     def writes_objects(self) -> bool:
@@ -62,7 +62,7 @@ class Pacer:
     @property
     def cycle_ms(self) -> float:
         """The time between two PUTs of a busy log without a spacing, or 0 if that is unknown."""
-        return self._hold.cycle_ms
+        return self._delay.cycle_ms
 
     def space(self, spacing_ms: float) -> None:
         """Change the spacing. A shorter one also applies to the block that is waiting."""
@@ -80,7 +80,7 @@ class Pacer:
         if not self.may_wait:
             return True
         due = max(due_ms(self._chain.options, first_ms, self._paid_until_ms), self._spaced_until_ms)
-        due = max(due, self._hold.until_ms)
+        due = max(due, self._delay.until_ms)
         left_ms = due - self._runtime.monotonic_ms()
         if left_ms <= 0:
             return True
@@ -105,36 +105,36 @@ class Pacer:
         if not self.writes_objects:
             return
         now_ms, self.last_put_ms = self._runtime.monotonic_ms(), took_ms
-        self._hold.acknowledged(now_ms, batches=batches, took_ms=took_ms, in_flight=in_flight)
-        self.is_holding = self._hold.until_ms > now_ms
+        self._delay.acknowledged(now_ms, batches=batches, took_ms=took_ms, in_flight=in_flight)
+        self.is_delaying = self._delay.until_ms > now_ms
 
     def arrived(self, batches: int) -> None:
-        """Account for batches that were just queued, which may end the hold."""
-        self._hold.arrived(batches)
-        if self._hold.until_ms <= self._runtime.monotonic_ms():
-            self.is_holding = False
+        """Account for batches that were just queued, which may end the delay."""
+        self._delay.arrived(batches)
+        if self._delay.until_ms <= self._runtime.monotonic_ms():
+            self.is_delaying = False
             self._on_due()
 
     def may_hurry(self, in_flight: int) -> bool:
         """Return whether a partial block may skip its wait. Any wish to save PUTs forbids that."""
         if not self.writes_objects or self._chain.may_linger or self.spacing_ms:
             return False
-        return self._hold.may_hurry(self._runtime.monotonic_ms(), in_flight=in_flight)
+        return self._delay.may_hurry(self._runtime.monotonic_ms(), in_flight=in_flight)
 
     def hurried(self) -> None:
         """Account for a block that has skipped its wait."""
-        self._hold.hurried(self._runtime.monotonic_ms())
+        self._delay.hurried(self._runtime.monotonic_ms())
 
     @contextmanager
     def expecting(self) -> Iterator[None]:
-        """Prolong the hold during a read whose client will write as soon as it is answered."""
+        """Prolong the delay during a read whose client will write as soon as it is answered."""
         # If no block is waiting, the client has none to miss.
-        if self.is_holding and self._timer is not None:
-            self._hold.prolong(self._runtime.monotonic_ms())
+        if self.is_delaying and self._timer is not None:
+            self._delay.prolong(self._runtime.monotonic_ms())
         try:
             yield
         finally:
-            self._hold.answered(self._runtime.monotonic_ms())
+            self._delay.answered(self._runtime.monotonic_ms())
             if self._timer is not None:
                 self._on_due()
 

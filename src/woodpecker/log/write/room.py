@@ -11,11 +11,11 @@ from woodpecker.log.write.queue import AppendQueue
 class _Waiter:
     """A waiting append. Once it is admitted, its bytes stay reserved until its task resumes."""
 
-    __slots__ = ("cost_bytes", "is_holding", "turn")
+    __slots__ = ("cost_bytes", "is_delaying", "turn")
 
     def __init__(self, cost_bytes: int) -> None:
         self.cost_bytes = cost_bytes
-        self.is_holding = False
+        self.is_delaying = False
         self.turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
 
@@ -83,8 +83,8 @@ class AdmissionQueue:
         asyncio.get_running_loop().call_soon(self.admit_waiters)
 
     def _enter(self, waiter: _Waiter) -> None:
-        if waiter.is_holding:
-            waiter.is_holding = False
+        if waiter.is_delaying:
+            waiter.is_delaying = False
             self._entering -= 1
             self._queue.hold(-waiter.cost_bytes)
         self._queue.has_waiters = self.is_contended
@@ -94,7 +94,7 @@ class AdmissionQueue:
         while self._waiters and self._queue.has_room(self._waiters[0].cost_bytes):
             waiter = self._waiters.popleft()
             if not waiter.turn.done():
-                waiter.is_holding = True
+                waiter.is_delaying = True
                 self._queue.hold(waiter.cost_bytes)
                 self._entering += 1
                 waiter.turn.set_result(None)

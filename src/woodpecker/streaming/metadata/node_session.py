@@ -65,7 +65,7 @@ class StreamNodeSession:
         self._runtime = runtime
         self._affiliation = Affiliation(store_id="", member="")
         self._is_returning = False
-        self._hold = HeartbeatSession(
+        self._heartbeats = HeartbeatSession(
             records,
             runtime,
             NODES.key(node),
@@ -87,22 +87,22 @@ class StreamNodeSession:
     @property
     def record(self) -> NodeRecord:
         """As last written or read."""
-        return self._hold.record
+        return self._heartbeats.record
 
     @property
     def beat_age_ms(self) -> float:
         """Time since the last beat that was surely written; grows while the metadata store is away."""
-        return self._hold.proof_age_ms
+        return self._heartbeats.proof_age_ms
 
     @property
     def is_overdue(self) -> bool:
         """Whether a heartbeat should have succeeded by now. One that hangs has no ``fault`` yet."""
-        return self._hold.is_overdue
+        return self._heartbeats.is_overdue
 
     @property
     def fault(self) -> str:
         """Why the last few heartbeats have failed, or ""."""
-        return self._hold.fault
+        return self._heartbeats.fault
 
     async def register(
         self,
@@ -155,7 +155,7 @@ class StreamNodeSession:
         self._affiliation = await with_retries(
             self._runtime, self._read_affiliation, Unavailable, tries=READ_TRIES
         )
-        return await self._hold.take(decide)
+        return await self._heartbeats.take(decide)
 
     async def _read_affiliation(self) -> Affiliation:
         store_id = incarnation = ""
@@ -199,11 +199,13 @@ class StreamNodeSession:
 
     async def stop(self) -> None:
         """Say goodbye, when nothing is served any more: nobody waits for this node then."""
-        await self._hold.stop(lambda record: replace(record, is_up=False, beat=record.beat + 1))
+        await self._heartbeats.stop(
+            lambda record: replace(record, is_up=False, beat=record.beat + 1)
+        )
 
     async def abandon(self) -> None:
         """End the beats without a word, as a crash would."""
-        await self._hold.stop()
+        await self._heartbeats.stop()
 
 
 async def has_journal(records: StreamRecords, member: str) -> bool:

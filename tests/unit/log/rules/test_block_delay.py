@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.log.rules.block_delay import HOLD_MS, Hold
+from woodpecker.log.rules.block_delay import DELAY_MS, BlockDelay
 
 
 def after(batches=3, took_ms=60, in_flight=0):
-    hold = Hold()
-    hold.acknowledged(1_000, batches=batches, took_ms=took_ms, in_flight=in_flight)
-    return hold
+    delay = BlockDelay()
+    delay.acknowledged(1_000, batches=batches, took_ms=took_ms, in_flight=in_flight)
+    return delay
 
 
 def test_a_hold_ends_when_as_many_batches_have_arrived_as_were_acknowledged():
-    hold = after()
-    hold.arrived(2)
-    assert hold.until_ms == 1_000 + HOLD_MS
-    hold.arrived(1)
-    assert hold.until_ms < 1_000
+    delay = after()
+    delay.arrived(2)
+    assert delay.until_ms == 1_000 + DELAY_MS
+    delay.arrived(1)
+    assert delay.until_ms < 1_000
 
 
 @pytest.mark.parametrize("block", [{"batches": 0}, {"took_ms": 19}, {"in_flight": 1}])
@@ -28,8 +28,8 @@ def test_nothing_is_held_without_batches_after_a_fast_put_or_beside_another_bloc
 
 @pytest.mark.parametrize(("usual_ms", "odd_ms", "holds"), [(5, 150, False), (60, 1, True)])
 def test_one_odd_put_changes_nothing_but_many_do(usual_ms, odd_ms, holds):
-    hold, seen = after(took_ms=usual_ms), []
+    delay, seen = after(took_ms=usual_ms), []
     for _ in range(30):
-        hold.acknowledged(1_000, batches=1, took_ms=odd_ms, in_flight=0)
-        seen.append(hold.until_ms > 1_000)
+        delay.acknowledged(1_000, batches=1, took_ms=odd_ms, in_flight=0)
+        seen.append(delay.until_ms > 1_000)
     assert (seen[0], seen[-1]) == (holds, not holds)

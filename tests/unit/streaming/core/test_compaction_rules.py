@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.unit.streaming.core.archive_kit import SECOND_US, slices_of
 
 from woodpecker.streaming.core.archive import compaction, key_map
-from woodpecker.streaming.core.archive.compaction import Due, Hold, what_is_due
+from woodpecker.streaming.core.archive.compaction import Due, TombstoneHold, what_is_due
 from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.core.archive.marks import Marks
 from woodpecker.streaming.core.archive.records import Policy
@@ -64,13 +64,13 @@ def test_the_last_dirty_message_of_a_tiny_slice_is_compacted_too():
 @pytest.mark.parametrize(
     ("retention_ms", "hold", "numbers"),
     [
-        (4001, Hold(), []),
-        (4000, Hold(), [1]),
-        (3000, Hold(), [1, 3]),
-        (0, Hold((29, 3)), [1]),
-        (0, Hold((29, 2)), []),
-        (0, Hold(offset=199), []),
-        (0, Hold(offset=200), [1]),
+        (4001, TombstoneHold(), []),
+        (4000, TombstoneHold(), [1]),
+        (3000, TombstoneHold(), [1, 3]),
+        (0, TombstoneHold((29, 3)), [1]),
+        (0, TombstoneHold((29, 2)), []),
+        (0, TombstoneHold(offset=199), []),
+        (0, TombstoneHold(offset=200), [1]),
     ],
 )
 def test_tombstones_stay_for_their_retention_and_for_subscriptions(retention_ms, hold, numbers):

@@ -35,7 +35,7 @@ MAPPED_BYTES = 4 << 30
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class TombstoneHold:
     """Says which tombstones of a channel its subscriptions and queues still need [C327].
 
     Attributes:
@@ -51,7 +51,7 @@ class Hold:
         return self.position < end or self.offset < end_offset
 
 
-NO_HOLD = Hold()
+NO_HOLD = TombstoneHold()
 
 
 def is_superseded(offset: int, newest: int) -> bool:
@@ -120,7 +120,9 @@ class Due:
     to_read: tuple[Slice, ...]
 
 
-def what_is_due(archive: Archive, policy: Policy, now_us: int, hold: Hold = NO_HOLD) -> Due | None:
+def what_is_due(
+    archive: Archive, policy: Policy, now_us: int, hold: TombstoneHold = NO_HOLD
+) -> Due | None:
     """Decide by the clock whether a channel is compacted now."""
     if not policy.compact:
         return None
@@ -142,7 +144,7 @@ def what_is_due(archive: Archive, policy: Policy, now_us: int, hold: Hold = NO_H
     return Due((), expired) if expired else None
 
 
-def has_expired(of: Slice, policy: Policy, now_us: int, hold: Hold) -> bool:
+def has_expired(of: Slice, policy: Policy, now_us: int, hold: TombstoneHold) -> bool:
     """Whether neither the policy nor a subscription needs the clean tombstones of a slice any longer."""
     return tombstones_expired(
         of.tombstones_us // 1000,

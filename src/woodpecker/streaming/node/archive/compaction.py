@@ -12,7 +12,7 @@ from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_
 from woodpecker.streaming.core.archive.compaction import (
     MARKS_A_KEY,
     Due,
-    Hold,
+    TombstoneHold,
     has_expired,
     is_superseded,
     may_drop_tombstone,
@@ -64,12 +64,12 @@ class Cleaned:
     tombstones_end: tuple[int, int] = (0, 0)
 
 
-def hold_of(leader: PchannelLeader, vcid: int) -> Hold:
+def hold_of(leader: PchannelLeader, vcid: int) -> TombstoneHold:
     """Return what a channel's subscriptions and queues need now. The former must be loaded."""
     lowest = leader.subscriptions.lowest(vcid) or Position(NOT_HELD)
     fold = leader.sequencer.fold
     offset = tombstones_kept_from(fold.growths.of(vcid), queued_from(fold, vcid))
-    return Hold((lowest.seq, lowest.index), offset)
+    return TombstoneHold((lowest.seq, lowest.index), offset)
 
 
 class CompactionPass:
