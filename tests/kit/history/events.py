@@ -102,7 +102,7 @@ class Began:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Note:
+class Remark:
     """Anything worth counting: a seal, a roll, an error that was met; ``what`` is the name."""
 
     tag: ClassVar[str] = "note"
@@ -125,8 +125,10 @@ class Ended:
     held: int = 0
 
 
-Event = Call | Return | Seen | Began | Note | Ended
-_KINDS: dict[str, type[Any]] = {kind.tag: kind for kind in (Call, Return, Seen, Began, Note, Ended)}
+Event = Call | Return | Seen | Began | Remark | Ended
+_KINDS: dict[str, type[Any]] = {
+    kind.tag: kind for kind in (Call, Return, Seen, Began, Remark, Ended)
+}
 _LEFT_OUT: tuple[Any, ...] = (None, "", [])
 
 
@@ -184,7 +186,7 @@ class History:
 
     operations: list[Operation] = field(default_factory=list)
     views: list[View] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
+    notes: list[Remark] = field(default_factory=list)
     ended: dict[str, Ended] = field(default_factory=dict)
 
     def of(self, kind: str) -> list[Operation]:
@@ -238,7 +240,7 @@ def collect(events: Iterable[Event]) -> History:
                 _put_once(begun, (event.process, event.reader), event)
             case Seen():
                 seen.setdefault((event.process, event.reader), []).append(event)
-            case Note():
+            case Remark():
                 history.notes.append(event)
             case Ended():
                 history.ended[event.process] = event

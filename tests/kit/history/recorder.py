@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any
 
-from tests.kit.history.events import Began, Call, Ended, Event, Item, Note, Outcome, Return, Seen
+from tests.kit.history.events import Began, Call, Ended, Event, Item, Outcome, Remark, Return, Seen
 
 from woodpecker.errors import Conflict, Fenced, NotWritten, OutcomeUnknown, WoodpeckerError
 
@@ -90,7 +90,7 @@ class Recorder:
 
     def note(self, what: str, text: str = "") -> None:
         """Something to count."""
-        self._write(Note(process=self.process, at_ns=self._now_ns(), what=what, text=text))
+        self._write(Remark(process=self.process, at_ns=self._now_ns(), what=what, text=text))
 
     def ended(self, *, held: int = 0) -> None:
         """The process ends by itself now."""

@@ -30,15 +30,15 @@ class CheckOptions:
 
 
 def joined(verdicts: Collection[Readiness], allowed: Iterable[str]) -> Readiness:
-    """Join the results for several sources, and note each override that had no effect."""
+    """Join the results for several sources, and remark each override that had no effect."""
     findings = [one for verdict in verdicts for one in verdict.findings]
     unused = sorted(set(allowed) - {one.key for one in findings})
-    notes = [note for verdict in verdicts for note in verdict.notes]
+    remarks = [remark for verdict in verdicts for remark in verdict.remarks]
     # An allowed gap is no longer found.
-    notes += [
+    remarks += [
         f"--allow {key} matches no finding" for key in unused if not key.startswith(f"{GAPS}:")
     ]
-    return Readiness(findings, notes)
+    return Readiness(findings, remarks)
 
 
 def as_json(verdict: Readiness) -> dict[str, object]:
@@ -46,13 +46,13 @@ def as_json(verdict: Readiness) -> dict[str, object]:
     findings = [
         {**asdict(one), "allow": None if one.kind in FINAL else one.key} for one in verdict.findings
     ]
-    return {"findings": findings, "notes": verdict.notes}
+    return {"findings": findings, "notes": verdict.remarks}
 
 
 def print_verdict(verdict: Readiness, warnings: Collection[str] = ()) -> None:
-    """Print the notes, and each finding with its remedy. ``warnings`` are kinds that fail nothing."""
-    for note in verdict.notes:
-        print(one_line(f"note: {note}"))
+    """Print the remarks, and each finding with its remedy. ``warnings`` are kinds that fail nothing."""
+    for remark in verdict.remarks:
+        print(one_line(f"note: {remark}"))
     for one in verdict.findings:
         label = "allowed" if one.is_allowed else "warning" if one.kind in warnings else "problem"
         print(one_line(f"{label}: {one.problem}"))

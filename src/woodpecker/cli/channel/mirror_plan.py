@@ -64,11 +64,11 @@ class DryRun:
     ) -> None:
         # A pattern without a topic is no error, because such a topic may be created later.
         patterns = self.selection.unmatched([one.topic for one in topics])
-        notes = [no_match(self.servers, patterns)] if patterns else []
-        notes += [f"{one.topic}: {note}" for one in topics for note in one.notes]
-        notes += [*verdict.notes, *dict.fromkeys(acls.notes if acls else ())]
-        notes += [] if self.with_acls else ["ACLs are copied only with --acls"]
-        verdict = replace(verdict, notes=[*notes, "users, passwords and quotas are not copied"])
+        remarks = [no_match(self.servers, patterns)] if patterns else []
+        remarks += [f"{one.topic}: {remark}" for one in topics for remark in one.remarks]
+        remarks += [*verdict.remarks, *dict.fromkeys(acls.remarks if acls else ())]
+        remarks += [] if self.with_acls else ["ACLs are copied only with --acls"]
+        verdict = replace(verdict, remarks=[*remarks, "users, passwords and quotas are not copied"])
         problems = [one.text for one in verdict.blocking if one.kind not in WARNINGS]
         acl_count = len(acls.denials) + len(acls.grants) if acls else 0
         if self.session.is_json:

@@ -64,7 +64,7 @@ async def _promote(
             f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
         )
     if force:
-        on_verdict(Readiness(notes=[NO_OFFSETS] if topics else []))
+        on_verdict(Readiness(remarks=[NO_OFFSETS] if topics else []))
         return earlier + await promotion.force(admin.mirrors, topics)
     promoted = await _promote_checked(admin, options, found, on_verdict) if found else []
     if earlier:

@@ -116,7 +116,7 @@ def _print(found: _Found, verdict: Readiness) -> None:
     # The check has not seen the topics whose source could not be asked.
     checked = {name for one in verdict.findings for name in one.topics}
     stopped = [one for one in found.topics if one.state == STOPPED and one.topic not in checked]
-    if stopped or verdict.findings or verdict.notes:
+    if stopped or verdict.findings or verdict.remarks:
         print()
     print_verdict(verdict)
     for one in stopped:

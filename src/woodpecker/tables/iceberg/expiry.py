@@ -72,12 +72,12 @@ def expire(table: Table, load: Callable[[], Table], now_ms: int, token: str, ste
     newest = load()
     if not ids.issubset(expired_in(newest.metadata, now_ms)):
         return
-    note = orphans.write_note(newest, newest.io, token, paths)
+    intent = orphans.write_intent(newest, newest.io, token, paths)
     _remove(newest, ids)
     # A snapshot that is new since the search may use the files. Then they wait for the sweep.
     known = {one.snapshot_id for one in table.snapshots()} - ids
     if all(one.snapshot_id in known for one in newest.snapshots()):
-        orphans.delete(newest.io, [*paths, note], step)
+        orphans.delete(newest.io, [*paths, intent], step)
 
 
 def has_gap_in_log(table: Table) -> bool:

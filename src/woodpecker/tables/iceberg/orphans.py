@@ -1,8 +1,8 @@
 """Deletes the files that a sink has left behind, without listing the table. Everything here blocks.
 
-[C1051] Before a sink writes a file, or expires the last snapshot that has it, it names the file in a
-*note* beside the table's metadata. It deletes the note once it knows the file's fate. Of an old
-note, any sink deletes the files that no snapshot has, because no sink commits files that old.
+[C1051] Before a sink writes a file, or expires the last snapshot that has it, it names the file in an
+*intent* beside the table's metadata. It deletes the intent once it knows the file's fate. Of an old
+intent, any sink deletes the files that no snapshot has, because no sink commits files that old.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from woodpecker.tables.iceberg.core.upkeep import HOUR_MS, may_delete
 # Rows wait for their commit for a day at most. The rest allows for slow requests and wrong clocks.
 COMMIT_WITHIN_MS = 36 * HOUR_MS
 OLD_MS = 48 * HOUR_MS
-# Looking for the files reads all manifests, so notes are left until a day's worth is old.
+# Looking for the files reads all manifests, so intents are left until a day's worth is old.
 OVERDUE_MS = 72 * HOUR_MS
 
 Step = Callable[[], None]
 
 
-def write_note(table: Table, io: FileIO, token: str, paths: Iterable[str]) -> str:
-    """Return the path of a new note."""
-    note = f"{_directory(table)}/{token}.txt"
-    with io.new_output(note).create(overwrite=True) as stream:
+def write_intent(table: Table, io: FileIO, token: str, paths: Iterable[str]) -> str:
+    """Return the path of a new intent."""
+    intent = f"{_directory(table)}/{token}.txt"
+    with io.new_output(intent).create(overwrite=True) as stream:
         stream.write("".join(f"{path}\n" for path in paths).encode())
-    return note
+    return intent
 
 
 def delete(io: FileIO, paths: Iterable[str], step: Step) -> None:
@@ -68,25 +68,25 @@ def files_of(snapshots: Iterable[Snapshot], io: FileIO, step: Step) -> Iterator[
 
 
 def sweep(table: Table, load: Callable[[], Table], now_ms: int, step: Step) -> None:
-    """Delete the old notes, and those of their files that the table does not use."""
-    ages_ms = {note: now_ms - time_ms for note, time_ms in _notes(table)}
+    """Delete the old intents, and those of their files that the table does not use."""
+    ages_ms = {intent: now_ms - time_ms for intent, time_ms in _intents(table)}
     if max(ages_ms.values(), default=0) < OVERDUE_MS:
         return
     newest = load()
     if newest.metadata.table_uuid != table.metadata.table_uuid or not may_delete(newest.properties):
         return
-    notes, io = [note for note, age_ms in ages_ms.items() if age_ms >= OLD_MS], newest.io
+    intents, io = [intent for intent, age_ms in ages_ms.items() if age_ms >= OLD_MS], newest.io
     named: set[str] = set()
-    for note in notes:
+    for intent in intents:
         # Another sink may be sweeping too.
-        with suppress(FileNotFoundError), io.new_input(note).open() as stream:
+        with suppress(FileNotFoundError), io.new_input(intent).open() as stream:
             # A kill may have cut off the last line.
             named.update(stream.read().decode(errors="replace").split("\n")[:-1])
         step()
     orphans = own_files(newest, named)
     orphans.difference_update(files_of(newest.snapshots(), io, step))
     orphans.difference_update(one.statistics_path for one in newest.metadata.statistics)
-    delete(io, [*sorted(orphans), *notes], step)
+    delete(io, [*sorted(orphans), *intents], step)
 
 
 def _directory(table: Table) -> str:
@@ -95,8 +95,8 @@ def _directory(table: Table) -> str:
     return table.location_provider().new_metadata_location(name)
 
 
-def _notes(table: Table) -> Iterator[tuple[str, int]]:
-    """Yield the path of each note, and when it was written."""
+def _intents(table: Table) -> Iterator[tuple[str, int]]:
+    """Yield the path of each intent, and when it was written."""
     io = table.io if isinstance(table.io, PyArrowFileIO) else PyArrowFileIO(table.io.properties)
     directory = _directory(table)
     # pyiceberg's interface to the storage cannot list files.

@@ -107,7 +107,7 @@ class BlockingTable:
         self._done: list[DataFile] = []
         self._unoffered: list[str] = []
         # These name the data files of the next commit, the first of them since ``_noted_ms``.
-        self._notes: list[str] = []
+        self._intents: list[str] = []
         self._noted_ms = self._sweep_ms = 0
         self._is_offered = False
         self._shape: tuple[object, ...] = ()
@@ -310,9 +310,9 @@ class BlockingTable:
         return self._io
 
     def _announce(self, paths: Sequence[str]) -> None:
-        self._noted_ms = self._noted_ms if self._notes else self._now_ms()
+        self._noted_ms = self._noted_ms if self._intents else self._now_ms()
         token = self._runtime.token()
-        self._notes.append(orphans.write_note(self._table, self._storage(), token, paths))
+        self._intents.append(orphans.write_intent(self._table, self._storage(), token, paths))
 
     def _upload(self, source: IO[bytes], path: str) -> None:
         self._unoffered.append(path)
@@ -339,7 +339,7 @@ class BlockingTable:
             self._files = None
 
     def append(self, progress: SinkProgress) -> None:
-        if self._notes and self._now_ms() - self._noted_ms > orphans.COMMIT_WITHIN_MS:
+        if self._intents and self._now_ms() - self._noted_ms > orphans.COMMIT_WITHIN_MS:
             raise StartOver("the files of its next commit are so old that they may be swept")
         if self._done and self._renamings():
             raise StartOver("another sink has added a column, and not renamed the one beside it")
@@ -355,20 +355,20 @@ class BlockingTable:
         table, token = self._table, self._runtime.token()
         progress = msgspec.structs.replace(progress, sequence=table.metadata.next_sequence_number())
         append = Append(table, self._done, token)
-        note = orphans.write_note(table, table.io, token, append.paths)
+        intent = orphans.write_intent(table, table.io, token, append.paths)
         written = append.write()
         sync_local([*(file.file_path for file in self._done), *written], table.location())
         in_summary = rules.encode(rules.for_summary(progress))
         append.commit({PROPERTY: in_summary}, {PROPERTY: rules.encode(progress)})
-        # The note of a try that has failed stays for the sweep.
-        self._notes.append(note)
+        # The intent of a try that has failed stays for the sweep.
+        self._intents.append(intent)
 
     def forget_files(self) -> None:
-        notes, self._notes, self._done, self._is_offered = self._notes, [], [], False
+        intents, self._intents, self._done, self._is_offered = self._intents, [], [], False
         self._has_new_table = self._has_new_namespace = False
-        # The sweep deletes a note that stays, and warns if it cannot.
+        # The sweep deletes an intent that stays, and warns if it cannot.
         with suppress(WoodpeckerError), translated(self._wanted.name):
-            orphans.delete(self._table.io, notes, self._step)
+            orphans.delete(self._table.io, intents, self._step)
 
     def tidy(self) -> None:
         table, now_ms = self._table, self._now_ms()
@@ -386,9 +386,9 @@ class BlockingTable:
             self._files.abandon()
         # What cannot be removed now does no harm, and must not hide the reason for closing.
         with suppress(WoodpeckerError), translated(self._wanted.name):
-            if self._notes:
-                notes = [] if self._is_offered else self._notes
-                orphans.delete(self._table.io, [*self._unoffered, *notes], self._step)
+            if self._intents:
+                intents = [] if self._is_offered else self._intents
+                orphans.delete(self._table.io, [*self._unoffered, *intents], self._step)
         with suppress(WoodpeckerError), translated(self._wanted.name), self._closing:
             self._undo_creation()
 

@@ -84,7 +84,7 @@ class AclCopier:
             The problem of each topic that still lacks a denial which keeps users from reading it.
         """
         chosen = await self.plan(topics)
-        self._note(chosen.notes)
+        self._remark(chosen.remarks)
         # No grant is sent before the denials that limit it are stored.
         failed = await self._create(chosen.denials)
         await self._create(
@@ -130,15 +130,15 @@ class AclCopier:
             reason = result.error_message or error_name(result.error_code)
             if result.error_code in FINAL:
                 raise InvalidRequest(f"--acls: cannot create ACLs here: {reason}")
-            self._note([f"`{acl}` is not copied yet: {reason}"])
+            self._remark([f"`{acl}` is not copied yet: {reason}"])
             failed[acl] = reason
         return failed
 
-    def _note(self, notes: Iterable[str]) -> None:
-        for note in notes:
-            if note not in self._noted:
-                self._noted.add(note)
-                self._warn(note)
+    def _remark(self, remarks: Iterable[str]) -> None:
+        for remark in remarks:
+            if remark not in self._noted:
+                self._noted.add(remark)
+                self._warn(remark)
 
 
 async def acl_findings(

@@ -345,9 +345,9 @@ class Copier:
             self._held[topic.name] = here.vcid
         if self._topics.get(topic.name) is not known:
             return
-        for note in settings.notes:
-            if known is None or note not in known.settings.notes:
-                self._warn(f"{topic.name}: {note}")
+        for remark in settings.remarks:
+            if known is None or remark not in known.settings.remarks:
+                self._warn(f"{topic.name}: {remark}")
         positions = known.positions if known else []
         for position in positions:
             position.owes_mark |= watch.has_misled(position.watch, position.hole_ms)

@@ -25,7 +25,7 @@ class PlannedTopic:
     action: str
     lag: int | None = None
     settings: Mapping[str, str] = field(default_factory=dict)
-    notes: Sequence[str] = ()
+    remarks: Sequence[str] = ()
     problem: str = ""
 
 
@@ -64,7 +64,7 @@ def planned_topics(topics: Topics) -> list[PlannedTopic]:
                 action=action,
                 lag=None if problem else facts.lag,
                 settings=facts.settings.values,
-                notes=facts.settings.notes,
+                remarks=facts.settings.remarks,
                 problem=problem,
             )
         )

@@ -88,7 +88,7 @@ class Revert:
         self._to_revert: dict[str, MirrorSource] = {}
         self._partitions: dict[Key, Channel] = {}
         self._offsets: dict[str, dict[Key, Committed]] = {}
-        self._notes: list[str] = []
+        self._remarks: list[str] = []
 
     async def check(
         self, allowed: Container[str], *, may_write: bool, kept: Collection[str] = ()
@@ -100,7 +100,7 @@ class Revert:
         """
 
         async def attempt() -> Plan:
-            self._to_revert, self._partitions, self._offsets, self._notes = {}, {}, {}, []
+            self._to_revert, self._partitions, self._offsets, self._remarks = {}, {}, {}, []
             there = await self._link.source.topics()
             ours = await self._here.topics()
             topics = await in_pool(
@@ -110,8 +110,8 @@ class Revert:
             )
             groups = await self._group_facts()
             plan = plan_revert(topics, groups, allowed, may_write=may_write, kept=kept)
-            notes = [*sorted(self._notes), *plan.verdict.notes]
-            return replace(plan, verdict=replace(plan.verdict, notes=notes))
+            remarks = [*sorted(self._remarks), *plan.verdict.remarks]
+            return replace(plan, verdict=replace(plan.verdict, remarks=remarks))
 
         return await self._link.patiently(attempt)
 
@@ -182,7 +182,7 @@ class Revert:
         except Conflict as error:
             facts = replace(facts, refusal=str(error))
         if changed := changes(settings.values, theirs.values):
-            self._notes.append(f"the mirror will overwrite {', '.join(changed)} of {here.name}")
+            self._remarks.append(f"the mirror will overwrite {', '.join(changed)} of {here.name}")
         return facts
 
     async def _partition_facts(self, found: Compared, ours: SourcePartition) -> PartitionFacts:
@@ -205,13 +205,13 @@ class Revert:
 
         async def facts_of(group: SourceGroup) -> GroupFacts | None:
             if group.is_share_group:
-                self._notes.append(f"the state of share group {group.name} is not returned")
+                self._remarks.append(f"the state of share group {group.name} is not returned")
                 return None
             try:
                 offsets = await self._committed_here(group)
                 pending = await self._pending(self._here, group)
             except GroupDenied:
-                self._notes.append(f"group {group.name} stays, because this user may not see it")
+                self._remarks.append(f"group {group.name} stays, because this user may not see it")
                 return None
             if not (offsets or pending):
                 return None
@@ -240,7 +240,7 @@ class Revert:
         if not (own or active):
             return None
         if not (state.is_followed or active):
-            self._notes.append(f"group {name} may not be copied again below feature level 6")
+            self._remarks.append(f"group {name} may not be copied again below feature level 6")
         committed, is_active_there = {}, False
         if there is not None:
             committed = await source.committed(there)

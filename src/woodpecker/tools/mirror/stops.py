@@ -51,7 +51,7 @@ class Stops:
         return name in self._troubles and now_ms < self._troubles[name].due_ms
 
     def look(self, name: str) -> None:
-        """Take note that a topic is being tried."""
+        """Record that a topic is being tried."""
         if name in self._troubles:
             self._troubles[name].look(self._link.runtime.monotonic_ms())
 
@@ -73,7 +73,7 @@ class Stops:
                 self._warn(f"stopped copying {name}: {problem}")
 
     def heal(self, name: str) -> None:
-        """Take note that a topic is being copied again."""
+        """Record that a topic is being copied again."""
         if self._troubles.pop(name).reason:
             self._unsaved[name] = ""
             self._warn(f"resumed copying {name}")

@@ -45,7 +45,7 @@ def test_a_grant_comes_with_the_denials_of_topics_that_are_not_mirrored():
     )
     source = source_with(grant, denial, *others, for_principal("Role:a", "allow read topic orders"))
     chosen = choose_acls(source, [], ["orders"])
-    assert (chosen.grants, chosen.denials, len(chosen.notes)) == ([grant], [denial], 2)
+    assert (chosen.grants, chosen.denials, len(chosen.remarks)) == ([grant], [denial], 2)
 
 
 @pytest.mark.parametrize(

@@ -85,4 +85,4 @@ def test_a_source_that_keeps_tombstones_for_ever_loses_none():
 @pytest.mark.parametrize("policy", ["", "none"])
 def test_a_topic_without_a_cleanup_policy_keeps_everything(policy):
     found = copied_settings(inherited({"cleanup.policy": policy, "retention.ms": "5"}))
-    assert (found.values["retention.ms"], found.notes) == ("-1", ())
+    assert (found.values["retention.ms"], found.remarks) == ("-1", ())

@@ -107,9 +107,9 @@ async def test_the_check_says_so_if_an_older_member_reports_no_sizes(monkeypatch
     async with with_group() as pair:
         pair.limits["t", "retention.bytes"] = "1000"
         await pair.copy()
-        assert not any("limits" in one for one in (await pair.verdict()).notes)
+        assert not any("limits" in one for one in (await pair.verdict()).remarks)
         monkeypatch.setattr(PartitionRequests, "_with_size", lambda _, state: state)
-        assert any("did not check the limits" in one for one in (await pair.verdict()).notes)
+        assert any("did not check the limits" in one for one in (await pair.verdict()).remarks)
 
 
 @on_virtual_time
@@ -129,7 +129,7 @@ async def test_services_that_share_a_group_id_move_in_different_waves():
     async with with_group("u") as pair:
         await pair.copy(Selection(["t"]))
         assert [one.unmirrored_topics for one in (await pair.status())[1]] == [["u"]]
-        assert "mirror u before you move" in (await pair.verdict()).notes[0]
+        assert "mirror u before you move" in (await pair.verdict()).remarks[0]
         await commit(pair.here, "g", "t", 4)
         await pair.promote(Selection(["t"]))
         member = await pair.target.connect().ask(join_request("g", "t", instance="one"))
@@ -184,7 +184,7 @@ async def test_a_consumer_that_assigns_its_partition_is_seen_by_its_commits():
         verdicts = []
         await pair.promote(on_verdict=verdicts.append)
         assert await offsets(pair.here, "g") == await offsets(pair.there, "g")
-        assert "left to read and no member in the source" in verdicts[0].notes[0]
+        assert "left to read and no member in the source" in verdicts[0].remarks[0]
 
 
 @on_virtual_time
@@ -300,7 +300,7 @@ async def test_one_groups_trouble_stops_no_other(error):
         assert [await offsets(pair.here, name) for name in "ag"] == [{}, {"t": 4}]
         if error is GroupDenied:
             assert await keys(pair) == []
-            assert "group a is left out" in (await pair.verdict()).notes[0]
+            assert "group a is left out" in (await pair.verdict()).remarks[0]
             assert "group a is left out" in pair.warnings[0]
         refused[:] = ["g"]
         assert await keys(pair) == ["group-unknown:g"]
@@ -405,7 +405,7 @@ async def test_a_group_before_the_last_marker_has_nothing_left_to_read():
         await producer.write(b"only", 1)
         await producer.end()
         await pair.copy()
-        assert (await pair.verdict()).notes == []
+        assert (await pair.verdict()).remarks == []
 
 
 @on_virtual_time

@@ -67,8 +67,8 @@ async def test_a_group_that_passed_removed_messages_can_keep_the_sources_offsets
         assert "--keep-offsets g" in found["group-skips:g"].remedy
         plan = await revert(pair, f"{loss}:t", kept=["g", "typo"])
         assert not blocking(plan)
-        assert "repeat offsets 4 to 9 of t:0" in plan.verdict.notes[-2]
-        assert "--keep-offsets typo" in plan.verdict.notes[-1]
+        assert "repeat offsets 4 to 9 of t:0" in plan.verdict.remarks[-2]
+        assert "--keep-offsets typo" in plan.verdict.remarks[-1]
         assert await offsets(pair.there, "g") == {"t": 4}
 
 
@@ -221,7 +221,7 @@ async def test_a_forced_promotion_says_that_it_restores_no_offsets():
         verdicts, options = [], SimpleNamespace(selection=ALL)
         await mirror_promote._promote(pair, options, verdicts.append, force=True)
         assert await offsets(pair.here, "g") == {}
-        assert "`mirror revert`" in verdicts[0].notes[0]
+        assert "`mirror revert`" in verdicts[0].remarks[0]
 
 
 @on_virtual_time
@@ -240,7 +240,7 @@ async def test_one_note_names_all_stopped_groups():
     async with with_group() as pair:
         await commit(pair.there, "h", "t", 1)
         await pair.copy()
-        (note,) = (await pair.verdict()).notes
+        (note,) = (await pair.verdict()).remarks
         assert "g (6), h (9)" in note
 
 

@@ -114,10 +114,10 @@ def test_inherited_settings_are_copied_if_they_have_an_effect():
         "message.timestamp.after.max.ms": "7",
         "message.timestamp.before.max.ms": "7",
     }
-    assert not found.notes
+    assert not found.remarks
 
 
 def test_an_invalid_value_of_a_harmless_setting_is_left_out():
     found = copied_settings([SettingResponse(name="segment.ms", value="-1", config_source=1)])
     assert not found.values
-    assert "segment.ms=-1 is not copied" in found.notes[0]
+    assert "segment.ms=-1 is not copied" in found.remarks[0]

@@ -52,41 +52,41 @@ class SourceAcls:
 
     valid: Sequence[Acl] = ()
     invalid: Sequence[LeftOut] = ()
-    notes: Sequence[str] = ()
+    remarks: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class ChosenAcls:
-    """The ACLs that are missing here, and a note about each one that is left out or changed."""
+    """The ACLs that are missing here, and a remark about each one that is left out or changed."""
 
     denials: list[Acl] = field(default_factory=list)
     grants: list[Acl] = field(default_factory=list)
     left_out: list[LeftOut] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
 
 
 def read_acls(given: Iterable[AclCreation], convert: Callable[[AclCreation], Acl]) -> SourceAcls:
     """Sort the source's ACLs. ``convert`` raises InvalidRequest for one that cannot be enforced."""
-    valid, invalid, notes = list[Acl](), list[LeftOut](), list[str]()
+    valid, invalid, remarks = list[Acl](), list[LeftOut](), list[str]()
     for one in given:
         effect = "ALLOW" if one.permission_type == ALLOW else "DENY"
         kind = RESOURCES.get(one.resource_type, "resource")
         refusal = f"{effect} for {one.principal} on {kind} {one.resource_name} is not copied"
         if one.resource_type not in RESOURCES:
-            notes.append(f"{refusal}, because it concerns the source cluster itself")
+            remarks.append(f"{refusal}, because it concerns the source cluster itself")
             continue
         try:
             valid.append(convert(one))
         except InvalidRequest as error:
             if (widest := _widest(one, convert)) is None:
-                notes.append(f"{refusal}: {error}")
+                remarks.append(f"{refusal}: {error}")
             else:
                 remedy = (
                     "replace it in the source, or give the users that it means their own ACLs "
                     "with `woodpecker acl add` and override this finding"
                 )
                 invalid.append(LeftOut(widest, f"{refusal}: {error}", remedy))
-    return SourceAcls(valid=valid, invalid=invalid, notes=notes)
+    return SourceAcls(valid=valid, invalid=invalid, remarks=remarks)
 
 
 def _widest(given: AclCreation, convert: Callable[[AclCreation], Acl]) -> Acl | None:
@@ -118,7 +118,7 @@ def choose_acls(
         mirrors: All mirrors here. One that has stopped is not in ``topics``, but can still be read.
     """
     choice = _Choice(here, topics, promoted, mirrors)
-    choice.chosen.notes.extend(source.notes)
+    choice.chosen.remarks.extend(source.remarks)
     for one in source.invalid:
         if one.acl.is_deny or choice.concerns_us(one.acl):
             choice.leave_out(one)
@@ -167,7 +167,7 @@ class _Choice:
 
     def leave_out(self, one: LeftOut) -> None:
         self.chosen.left_out.append(one)
-        self.chosen.notes.append(one.problem)
+        self.chosen.remarks.append(one.problem)
         if one.acl.is_deny:
             self._absent.append(one.acl)
 
@@ -215,7 +215,7 @@ class _Choice:
         """Return the missing ACLs that say the same about each mirrored topic."""
         names = list(_covered(acl, self._mirrors if acl.is_deny else self._topics))
         extent = "copied only for the mirrored topics" if names else "not copied"
-        self.chosen.notes.append(f"`{acl}` is {extent}, because {reason}")
+        self.chosen.remarks.append(f"`{acl}` is {extent}, because {reason}")
         parts = (structs.replace(acl, name=name, is_prefix=False) for name in names)
         return [one for one in parts if not self._present.implies(one)]
 

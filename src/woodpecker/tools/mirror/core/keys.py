@@ -29,7 +29,7 @@ class Suspects:
         self._low, self._high = low, high
 
     def add(self, key: bytes, offset: int) -> None:
-        """Take note of a copied value that the source lacks."""
+        """Record a copied value that the source lacks."""
         if self._low <= (digest := _digest(key)) < self._high:
             self.offsets[digest] = offset
         while len(self.offsets) > MOST_SUSPECTS:
@@ -37,7 +37,7 @@ class Suspects:
             self.offsets = {one: at for one, at in self.offsets.items() if one < self._high}
 
     def supersede(self, key: bytes) -> None:
-        """Take note of a later message, which explains why earlier ones with its key are gone."""
+        """Record a later message, which explains why earlier ones with its key are gone."""
         if self.offsets:
             self.offsets.pop(_digest(key), None)
 

@@ -51,10 +51,10 @@ class Judged(Finding):
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The result of the check. Notes hold nothing up."""
+    """The result of the check. Remarks prevent nothing."""
 
     findings: Sequence[Judged] = ()
-    notes: Sequence[str] = ()
+    remarks: Sequence[str] = ()
 
     @property
     def blocking(self) -> list[Judged]:
@@ -73,7 +73,7 @@ def check(facts: Facts, allowed: Collection[str] = ()) -> Readiness:
             replace(one, is_allowed=one.key in allowed and one.kind not in kinds.FINAL)
             for one in found
         ],
-        list(_notes(facts)),
+        list(_remarks(facts)),
     )
 
 
@@ -408,7 +408,7 @@ def _topics_of(facts: Facts, about_acls: Finding) -> tuple[str, ...]:
     return (about_acls.subject,) if is_of_topic else tuple(facts.topics)
 
 
-def _notes(facts: Facts) -> Iterator[str]:
+def _remarks(facts: Facts) -> Iterator[str]:
     for group in facts.groups.values():
         if group.is_denied and not group.has_copies:
             yield f"group {group.name} is left out, because the source's user may not describe it"

@@ -142,15 +142,15 @@ def plan_revert(
         for one in topics
         for at, own in enumerate(one.partitions)
     }
-    group_steps, notes = [], []
+    group_steps, remarks = [], []
     for group in groups:
         is_kept = group.name in kept
         step, own = _plan_group(group, partitions, removed, may_write=may_write, is_kept=is_kept)
         group_steps.append(step)
         found += own
         if is_kept and step.action == DISCARD and (differing := _differing(step.offsets)):
-            notes.append(f"group {group.name} keeps the source's offsets, {_effect(differing)}")
-    notes += [
+            remarks.append(f"group {group.name} keeps the source's offsets, {_effect(differing)}")
+    remarks += [
         f"--keep-offsets {name} matches no group that has moved in these topics"
         for name in sorted(set(kept) - {one.name for one in groups})
     ]
@@ -165,7 +165,7 @@ def plan_revert(
             for one in topics
         ],
         groups=group_steps,
-        verdict=Readiness(found, notes),
+        verdict=Readiness(found, remarks),
     )
 
 

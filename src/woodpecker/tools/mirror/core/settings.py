@@ -36,10 +36,10 @@ LIMITS = (DELETE_RETENTION, MAX_LAG, AFTER_MS, BEFORE_MS, TIME_DIFFERENCE)
 
 @dataclass(frozen=True, slots=True)
 class CopiedSettings:
-    """The settings of the copy, and a note about each one that will not work as in the source."""
+    """The settings of the copy, and a remark about each one that will not work as in the source."""
 
     values: Mapping[str, str]
-    notes: tuple[str, ...] = ()
+    remarks: tuple[str, ...] = ()
 
     @property
     def tombstones_kept_ms(self) -> int | None:
@@ -54,7 +54,7 @@ class CopiedSettings:
 
 def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
     """Keep the topic's own settings, and those inherited ones that are valid and effective here."""
-    values, fallbacks, notes = dict[str, str](), dict[str, str](), list[str]()
+    values, fallbacks, remarks = dict[str, str](), dict[str, str](), list[str]()
     overrides = dict[str, str]()
     for one in described:
         known, is_own = SETTINGS.get(one.name), one.config_source == OF_TOPIC
@@ -63,7 +63,9 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
         value = str(LONG_MAX) if one.name in LIMITS and one.value.strip() == "-1" else one.value
         if known is None:
             if is_own:
-                notes.append(f"{one.name}={value} is not copied, because this setting is not known")
+                remarks.append(
+                    f"{one.name}={value} is not copied, because this setting is not known"
+                )
         elif one.name == POLICY and policy_words(value) <= {"", "none"}:
             # Without a policy, the source neither deletes nor compacts, whatever its limits say.
             overrides = {POLICY: "delete", RETENTION: "-1", RETENTION_BYTES: "-1"}
@@ -73,14 +75,14 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
             expected := known.expected(value)
         ):
             what = one.name if is_own else f"the inherited {one.name}"
-            notes.append(f"{what}={value} is not copied, because it should be {expected}")
+            remarks.append(f"{what}={value} is not copied, because it should be {expected}")
         elif one.name == TIME_DIFFERENCE:
             fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), value)
         else:
             values[one.name] = value
     values = fallbacks | values | overrides
-    notes += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
-    return CopiedSettings(values, tuple(notes))
+    remarks += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
+    return CopiedSettings(values, tuple(remarks))
 
 
 def without_mode(settings: CopiedSettings) -> CopiedSettings:
@@ -88,8 +90,8 @@ def without_mode(settings: CopiedSettings) -> CopiedSettings:
     if MODE not in settings.values:
         return settings
     values = {name: value for name, value in settings.values.items() if name != MODE}
-    note = f"{MODE}={settings.values[MODE]} is not copied, because of --no-modes"
-    return CopiedSettings(values, (*settings.notes, note))
+    remark = f"{MODE}={settings.values[MODE]} is not copied, because of --no-modes"
+    return CopiedSettings(values, (*settings.remarks, remark))
 
 
 def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:

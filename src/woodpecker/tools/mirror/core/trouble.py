@@ -41,13 +41,13 @@ class Trouble:
         return cls(reason, _found_ms={_kind_of(reason): -math.inf})
 
     def look(self, now_ms: float) -> None:
-        """Take note that the topic is being tried."""
+        """Record that the topic is being tried."""
         self.is_open = True
         if self._look_ms is None:
             self._look_ms = now_ms
 
     def find(self, problem: str, now_ms: float) -> None:
-        """Take note of the problem with which a look has ended."""
+        """Record the problem with which a look has ended."""
         first_ms = self._found_ms.setdefault(_kind_of(problem), now_ms)
         took_ms = 0 if self._look_ms is None else now_ms - self._look_ms
         self._look_ms, self.is_open = None, now_ms < first_ms + CONFIRM_MS
