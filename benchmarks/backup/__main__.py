@@ -173,7 +173,7 @@ async def _until_quiet(client: Client) -> None:
     env, sizes = client.environment, list[int]()
     for _ in range(SETTLE_S):
         sizes.append(
-            sum([one.size async for page in env.places.objects("").list("") for one in page])
+            sum([one.size async for page in env.adapters.objects("").list("") for one in page])
         )
         if len(sizes) > QUIET_S and max(sizes[-QUIET_S:]) - min(sizes[-QUIET_S:]) < SIZE * LOGS:
             return

@@ -230,7 +230,7 @@ class Log:
         return True
 
     async def read_many(self, slices):
-        return dict.fromkeys(one.place for one in slices)
+        return dict.fromkeys(one.location for one in slices)
 
     async def write(self, *_):
         pass
@@ -239,7 +239,7 @@ class Log:
         begin = max(old[0].first_offset, start)
         made = _add(new, begin, old[-1].end_offset, old[0].first_tick, old[-1].last_tick)
         self.found.written[cause] += made.size_bytes
-        return Replacement(vcid, tuple(one.place for one in old), (made,))
+        return Replacement(vcid, tuple(one.location for one in old), (made,))
 
     def rewrite_alone(self, vcid, old, cause, start=0):
         new = self._new()

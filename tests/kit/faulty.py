@@ -17,7 +17,7 @@ from woodpecker.errors import NotWritten, OutcomeUnknown, Unavailable
 from woodpecker.log.formats.block import PackedBlock
 from woodpecker.log.metadata.base import Lease, MetadataStore, Record
 from woodpecker.log.rules.ids import Kind
-from woodpecker.log.rules.manifest import End, Place, Segment
+from woodpecker.log.rules.manifest import End, Segment, SegmentLocation
 from woodpecker.log.segments.base import (
     BlockSource,
     ReadManifest,
@@ -286,7 +286,7 @@ class FaultySegments:
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[Place | None, SegmentWriter]:
+    ) -> tuple[SegmentLocation | None, SegmentWriter]:
         if self.faults.is_full:
             raise NotWritten("the disk is full: make room")
         place, writer = await self.inner.prepare(

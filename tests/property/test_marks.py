@@ -17,8 +17,8 @@ from woodpecker.streaming.core.read.marks import (
     Marking,
     Span,
     offset_from,
-    place_of_offset,
-    place_of_time,
+    start_of_offset,
+    start_of_time,
 )
 
 VCIDS = (1, 2, 3)
@@ -56,12 +56,12 @@ def check(span: Span, facts: list[BatchMeta], begin: int, end: int) -> None:
         newest = before.newest_ms
         for one in own:
             for offset in range(one.column.offset, one.column.offset + one.messages):
-                place = place_of_offset(span, vcid, offset)
+                place = start_of_offset(span, vcid, offset)
                 assert begin <= place[0] <= one.seq
                 assert place[1] == counted_at(facts, place[0]).get(vcid, Offsets()).next
             newest_here = max(newest, one.column.body.newest_ms)  # type: ignore[union-attr]
             for time_ms in range(newest + 1, newest_here + 1):
-                assert begin <= place_of_time(span, vcid, time_ms)[0] <= one.seq
+                assert begin <= start_of_time(span, vcid, time_ms)[0] <= one.seq
             newest = newest_here
         for seq in range(begin, end):
             later = [one for one in own if one.seq >= seq]

@@ -249,7 +249,7 @@ class History(Story):
         async def work():
             # The command opens a store whose metadata is lost.
             with patch.object(adapters, "check_store", AsyncMock()):
-                env = await (opened := machine.places()).open()
+                env = await (opened := machine.adapters()).open()
             try:
                 plan = await plan_repair(env, **options)
                 findings = await apply_repair(env, plan) if plan.findings.changes else plan.findings

@@ -78,7 +78,7 @@ class Site:
     async def forget_new_notes(self, kinds="options|journals"):
         """Leave only the notes of an older version, by default those of 0.4.0."""
         async with self.client() as client:
-            objects = client.environment.places.objects("")
+            objects = client.environment.adapters.objects("")
             found = [one.key async for page in objects.list("") for one in page]
             await objects.delete([key for key in found if re.search(kinds, key)])
             if "journals" in kinds:

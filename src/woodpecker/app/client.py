@@ -23,7 +23,7 @@ from woodpecker.app.store.directory import (
     SQLITE_ENTRIES,
     SQLITE_FILE,
     check_directory,
-    check_sqlite_place,
+    check_sqlite_location,
     close_store,
     keeps_sqlite,
     refuse_open_store,
@@ -181,7 +181,7 @@ def allowing_lost_metadata() -> Iterator[None]:
 
 def cluster_of(client: Client) -> Cluster:
     """Return the LogStore cluster of an open client's store, for the command line and tools."""
-    parts = client.environment.places
+    parts = client.environment.adapters
     assert isinstance(parts, _Parts), "made by connect"
     return parts.cluster
 
@@ -285,7 +285,7 @@ class _Parts:
             runtime=self._runtime,
             observer=self._observer,
             catalog=catalog,
-            places=self,
+            adapters=self,
             read_only=self._read_only,
             has_rights=self._has_rights,
             default_sealing=marker.sealing,
@@ -398,7 +398,7 @@ class _Parts:
             # If the metadata is in objects, this machine may be exporting its disk to other writers.
             self._may_be_shared = not (is_on_disk and self._keeps_sqlite)
             if self._keeps_sqlite and self._metadata_url is None and not self._read_only:
-                check_sqlite_place(path, file_system_of(path))
+                check_sqlite_location(path, file_system_of(path))
 
         try:
             await run_limited(url, examine)
@@ -543,9 +543,9 @@ class _Parts:
             self.check_kind(kind, storage)
         if kind is Kind.QUORUM:
             return self.cluster.segments
-        place = str(directory) if kind is Kind.FILE else storage
-        if (kind, place) not in self._segments:
-            self._segments[kind, place] = (
+        location = str(directory) if kind is Kind.FILE else storage
+        if (kind, location) not in self._segments:
+            self._segments[kind, location] = (
                 FileSegments(
                     directory,
                     self._runtime,
@@ -556,7 +556,7 @@ class _Parts:
                 if kind is Kind.FILE and directory is not None
                 else ObjectSegments(self.objects(storage), self._runtime)
             )
-        return self._segments[kind, place]
+        return self._segments[kind, location]
 
     def _buffer_for(self, storage: str) -> Path | None:
         """Return the directory for open ``file`` segments. A ``buffer`` serves all storages."""
@@ -621,9 +621,9 @@ async def _in_directories(
     found: list[tuple[StoreSettings, Sequence[str]]] = [(settings, DATA_ENTRIES)]
     if metadata_url is not None and urlsplit(metadata_url).scheme == "file":
         found.append((parse_store_url(as_url(metadata_url)), SQLITE_ENTRIES))
-    for place, entries in found:
-        if place.scheme == "file":
-            await run_limited(place.url, partial(work, Path(place.path), entries))
+    for location, entries in found:
+        if location.scheme == "file":
+            await run_limited(location.url, partial(work, Path(location.path), entries))
 
 
 async def check_for_server(url: str, metadata_url: str | None) -> None:
@@ -634,8 +634,8 @@ async def check_for_server(url: str, metadata_url: str | None) -> None:
 
 async def race_again(client: Client) -> str | None:
     """Race writes on the bucket of an open client, and return the fault. Raises: as ``race_writes``."""
-    places = client.environment.places
-    return await places.race_again() if isinstance(places, _Parts) else None
+    adapters = client.environment.adapters
+    return await adapters.race_again() if isinstance(adapters, _Parts) else None
 
 
 def _local_directory(url: str, option: str, content: str) -> Path:

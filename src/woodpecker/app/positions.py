@@ -10,7 +10,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.core.values import Position
 
-_PLACE = re.compile(r"(\d{1,19})(?:\.(\d{1,9}))?\Z", re.ASCII)
+_POSITION = re.compile(r"(\d{1,19})(?:\.(\d{1,9}))?\Z", re.ASCII)
 _TICK = re.compile(r"tick:(\d{1,19})\Z", re.ASCII)
 
 ParsedPosition = int | datetime | Tick | Position
@@ -21,21 +21,23 @@ def start_of(text: str, flag: str = "--from") -> str | ParsedPosition:
 
     Raises: InvalidRequest, whose message names ``flag``.
     """
-    return text if text in {"earliest", "latest"} else _place_of(text, flag, "earliest, latest")
+    return (
+        text if text in {"earliest", "latest"} else _parse_position(text, flag, "earliest, latest")
+    )
 
 
 def end_of(text: str | None) -> str | ParsedPosition | None:
     """Parse the value of ``--to``, if given: ``tail`` or a position. Raises: InvalidRequest."""
     if text is None or text in ("tail", "latest"):
         return text and "tail"
-    return _place_of(text, "--to", "tail")
+    return _parse_position(text, "--to", "tail")
 
 
-def _place_of(text: str, flag: str, words: str) -> ParsedPosition:
+def _parse_position(text: str, flag: str, words: str) -> ParsedPosition:
     """Parse a seq, ``seq.index``, a time or ``tick:T``."""
-    place = _PLACE.match(text)
-    if place is not None:
-        seq, index = place.groups()
+    position = _POSITION.match(text)
+    if position is not None:
+        seq, index = position.groups()
         return int(seq) if index is None else Position(int(seq), int(index))
     tick = _TICK.match(text)
     if tick is not None:
@@ -52,7 +54,7 @@ def partition_of(text: str) -> tuple[str, int | None]:
     return (name, int(number)) if name and number.isascii() and number.isdigit() else (text, None)
 
 
-def place_of(text: str) -> tuple[int | None, int | None]:
+def parse_kafka_position(text: str) -> tuple[int | None, int | None]:
     """Parse a position as (Kafka timestamp, None) or (None, offset). Raises: InvalidRequest."""
     from woodpecker.kafka.admin.group_admin import EARLIEST, LATEST
 

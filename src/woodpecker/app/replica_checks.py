@@ -18,7 +18,7 @@ from woodpecker.log.read.reader_start import acknowledged_tail
 from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.log.replicas.snapshot_checks import ADVICE, REPLACED_TRIES
 from woodpecker.log.rules import channel_snapshots, snapshots
-from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Listing, Owner, Place
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Listing, Owner, SnapshotPosition
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.fold import Fold
@@ -41,22 +41,22 @@ class Bounds:
     end: int
     history: History
 
-    def has_passed(self, place: Place) -> bool:
-        """Whether messages that follow a snapshot's place were removed."""
-        if place == NOTHING:
+    def has_passed(self, position: SnapshotPosition) -> bool:
+        """Whether messages that follow a snapshot's position were removed."""
+        if position == NOTHING:
             return bool(self.start.offset)
-        return self.start.is_missed_from(Position(place.seq, place.index, term=place.term))
+        return self.start.is_missed_from(Position(position.seq, position.index, term=position.term))
 
-    def continues(self, place: Place) -> bool:
-        """Whether the partition has everything from a snapshot's place on."""
-        if place == NOTHING:
-            return not self.has_passed(place)
-        origin = PartitionId(place.vcid, created_tick=place.created_tick)
-        position = Position(place.seq, place.index, term=place.term).of(origin)
+    def continues(self, at: SnapshotPosition) -> bool:
+        """Whether the partition has everything from a snapshot's position on."""
+        if at == NOTHING:
+            return not self.has_passed(at)
+        origin = PartitionId(at.vcid, created_tick=at.created_tick)
+        position = Position(at.seq, at.index, term=at.term).of(origin)
         return (
             self.history.refusal_of_origin(position, self.partition, "") is None
-            and not self.has_passed(place)
-            and place.seq <= self.end
+            and not self.has_passed(at)
+            and at.seq <= self.end
             and self.history.refusal(position) is None
         )
 
@@ -84,21 +84,23 @@ class Channels:
                 history=history,
             )
 
-    def continue_from(self, owner: Owner, places: tuple[Place, ...]) -> bool | None:
-        """Whether a replica can go on from these places, or None if its channel is not here."""
+    def continue_from(self, owner: Owner, positions: tuple[SnapshotPosition, ...]) -> bool | None:
+        """Whether a replica can go on from these positions, or None if its channel is not here."""
         if (found := self._partitions_of(owner)) is None:
             return None
-        places += (NOTHING,) * (len(found) - len(places))
+        positions += (NOTHING,) * (len(found) - len(positions))
         # A partition is unknown only if its log is damaged, which is reported on its own.
-        return len(places) == len(found) and all(
-            bounds is None or bounds.continues(place)
-            for bounds, place in zip(found, places, strict=True)
+        return len(positions) == len(found) and all(
+            bounds is None or bounds.continues(position)
+            for bounds, position in zip(found, positions, strict=True)
         )
 
-    def have_passed(self, owner: Owner, places: tuple[Place, ...]) -> bool:
-        """Whether some partition has removed messages that follow these places."""
-        pairs = zip(self._partitions_of(owner) or (), chain(places, repeat(NOTHING)), strict=False)
-        return any(bounds is not None and bounds.has_passed(place) for bounds, place in pairs)
+    def have_passed(self, owner: Owner, positions: tuple[SnapshotPosition, ...]) -> bool:
+        """Whether some partition has removed messages that follow these positions."""
+        pairs = zip(
+            self._partitions_of(owner) or (), chain(positions, repeat(NOTHING)), strict=False
+        )
+        return any(bounds is not None and bounds.has_passed(position) for bounds, position in pairs)
 
     def _partitions_of(self, owner: Owner) -> list[Bounds | None] | None:
         first = owner.channel if owner.is_whole else owner.channel.removesuffix(":0")

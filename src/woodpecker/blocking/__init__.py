@@ -300,8 +300,8 @@ class Log(Shown):
         max_pause_ms: int = 1000,
     ) -> Batches:
         """Return an iterator over batches of entries. See ``woodpecker.Log.read_batches``."""
-        place = start.position if isinstance(start, Cursor) else start
-        inner = self._inner.read_batches(place, end, follow=follow, max_pause_ms=max_pause_ms)
+        position = start.position if isinstance(start, Cursor) else start
+        inner = self._inner.read_batches(position, end, follow=follow, max_pause_ms=max_pause_ms)
         return Batches(inner, self._portal)
 
     def replica(
@@ -338,9 +338,9 @@ class Log(Shown):
         decode: DecodeFunction | None = None,
     ) -> ArrowStream:
         """Return the entries as a table for any Arrow consumer. See ``woodpecker.Log.to_arrow``."""
-        place = start.position if isinstance(start, Cursor) else start
+        position = start.position if isinstance(start, Cursor) else start
         inner = self._inner.to_arrow(
-            place,
+            position,
             end,
             payload=payload,
             schema=schema,

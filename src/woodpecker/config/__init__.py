@@ -185,8 +185,8 @@ def _find_file(environ: Mapping[str, str], cwd: Path) -> Path | None:
             raise InvalidRequest(f"{FILE_VARIABLE}={named}: there is no such file")
         return path
     user = _xdg(environ, "XDG_CONFIG_HOME", ".config")
-    places = [place / "woodpecker.toml" for place in (cwd, user) if place is not None]
-    return next((path for path in places if os.path.isfile(path)), None)  # noqa: PTH113
+    paths = [directory / "woodpecker.toml" for directory in (cwd, user) if directory is not None]
+    return next((path for path in paths if os.path.isfile(path)), None)  # noqa: PTH113
 
 
 def _from_file(path: Path) -> dict[str, Chosen]:

@@ -86,9 +86,9 @@ class Client:
         """
         env = self._env
         check_name(name)
-        defaults = Options(mode=env.places.default_kind, sealing=env.default_sealing)
+        defaults = Options(mode=env.adapters.default_kind, sealing=env.default_sealing)
         wanted = make_options(defaults, options)
-        env.places.check_kind(wanted.mode, "")
+        env.adapters.check_kind(wanted.mode, "")
         await env.require_whole()
         command = CreateLog(
             name=name,

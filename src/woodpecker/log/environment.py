@@ -75,7 +75,7 @@ class Environment(Stores):
     staleness: StalenessGuard = field(init=False)
 
     def __post_init__(self) -> None:
-        self.disks = LocalDisks(self.places)
+        self.disks = LocalDisks(self.adapters)
         self.levels = Levels(self.observer)
         self.pending_notes = PendingNotes(self, self.observer, self.levels)
         self.staleness = self.catalog.guard = StalenessGuard(self, self.pending_notes)

@@ -392,14 +392,14 @@ class Log:
         """
         self._check_writable()
         if storage is not None:
-            storage = await self._env.places.admit(storage)
+            storage = await self._env.adapters.admit(storage)
         manifest = await self._manifest()
         if any(name.startswith("retention_") for name in options):
             check_free(manifest)
         new_options = make_options(manifest.options, options)
         if storage is not None or "mode" in options:
-            place = manifest.storages[manifest.storage] if storage is None else storage
-            self._env.places.check_kind(new_options.mode, place)
+            location = manifest.storages[manifest.storage] if storage is None else storage
+            self._env.adapters.check_kind(new_options.mode, location)
 
         def command(current: Manifest | None) -> Command:
             if current is None or current.log_id != self.log_id:

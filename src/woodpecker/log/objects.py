@@ -174,7 +174,7 @@ class LogObjects:
         storages = self._storages or (await self._manifest()).storages
         url = storages[storage if 0 <= storage < len(storages) else 0]
         with suppress(NotFound):
-            return (await self._env.places.objects(url).get(key, start=start, length=length))[0]
+            return (await self._env.adapters.objects(url).get(key, start=start, length=length))[0]
         return await self._search(await self._stores(), name, key, start, length)
 
     async def list(self, prefix: str = "") -> list[LogObject]:
@@ -196,7 +196,7 @@ class LogObjects:
         if doomed:
             await self._env.staleness.check_unless_recent(manifest)
             for storage in manifest.storages:
-                await self._env.places.objects(storage).delete(doomed)
+                await self._env.adapters.objects(storage).delete(doomed)
 
     async def _search(
         self, stores: Sequence[ObjectStore], name: str, key: str, start: int, length: int | None
@@ -238,7 +238,7 @@ class LogObjects:
         return manifest
 
     async def _stores(self) -> Sequence[ObjectStore]:
-        return [self._env.places.objects(url) for url in (await self._manifest()).storages]
+        return [self._env.adapters.objects(url) for url in (await self._manifest()).storages]
 
     def _check_writable(self) -> None:
         if self._env.read_only:

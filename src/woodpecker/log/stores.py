@@ -21,7 +21,7 @@ from woodpecker.log.segments.sealed import IndexedSource, SealedSource
 from woodpecker.log.storage.base import ObjectStore
 
 
-class Places(Protocol):
+class Adapters(Protocol):
     """Finds the stores that a manifest names. ``storage`` is a URL of ``Manifest.storages``."""
 
     def objects(self, storage: str) -> ObjectStore:
@@ -54,20 +54,20 @@ class Stores:
     url: str
     runtime: Runtime
     catalog: Catalog
-    places: Places
+    adapters: Adapters
     has_rights: bool = True  # False: sealed data is read through nodes, nothing is written
 
     def history(self, manifest: Manifest) -> History:
         """Return access to a log's pages and registers, which are in its first storage."""
-        return History(self.places.objects(manifest.storages[0]), self.runtime)
+        return History(self.adapters.objects(manifest.storages[0]), self.runtime)
 
     def store_of(self, manifest: Manifest, segment: Segment) -> SegmentStore:
         """Return the store that holds a segment's blocks."""
-        return self.places.segments(segment.kind, manifest.storages[segment.storage])
+        return self.adapters.segments(segment.kind, manifest.storages[segment.storage])
 
     def objects_of(self, manifest: Manifest, segment: Segment) -> ObjectStore:
         """Return the store that holds, or will hold, a segment's sealed object."""
-        return self.places.objects(manifest.storages[segment.storage])
+        return self.adapters.objects(manifest.storages[segment.storage])
 
     def source(self, manifest: Manifest, segment: Segment) -> BlockSource:
         """Return a reader for one segment, according to its state in the manifest."""

@@ -23,14 +23,14 @@ WAIT_S = 1.0
 class _Measurement(threading.Thread):
     """Measures one place in a thread of its own, because a mount may hang."""
 
-    def __init__(self, place: str) -> None:
+    def __init__(self, location: str) -> None:
         super().__init__(name="woodpecker-disk-usage", daemon=True)
-        self._place = place
+        self._path = location
         self.used_and_free: tuple[int, int] | None = None
 
     def run(self) -> None:
         with suppress(InvalidRequest, OSError):
-            if (url := as_url(self._place)).lower().startswith("file:"):
+            if (url := as_url(self._path)).lower().startswith("file:"):
                 usage = shutil.disk_usage(parse_store_url(url.partition("?")[0]).path)
                 self.used_and_free = usage.used, usage.free
 
@@ -39,11 +39,11 @@ class DiskCollector(Collector):
     """Asks the file systems at each scrape, and leaves out those that do not answer.
 
     Args:
-        places: the URLs or paths by their use, such as "store". Only directories are measured.
+        locations: the URLs or paths by their use, such as "store". Only directories are measured.
     """
 
-    def __init__(self, places: Mapping[str, str | None]) -> None:
-        self._places = places
+    def __init__(self, locations: Mapping[str, str | None]) -> None:
+        self._locations = locations
         self._lock = threading.Lock()
         self._latest: dict[str, _Measurement] = {}
 
@@ -51,18 +51,18 @@ class DiskCollector(Collector):
         """Yield the used and the free space of each directory that exists."""
         used = GaugeMetricFamily(PREFIX + USED, "used space of the file system", labels=("use",))
         free = GaugeMetricFamily(PREFIX + FREE, "space that can still be used", labels=("use",))
-        for use, place in self._places.items():
-            if place and (found := self._measure(place)):
+        for use, location in self._locations.items():
+            if location and (found := self._measure(location)):
                 used.add_metric([use], found[0])
                 free.add_metric([use], found[1])
         yield used
         yield free
 
-    def _measure(self, place: str) -> tuple[int, int] | None:
+    def _measure(self, location: str) -> tuple[int, int] | None:
         with self._lock:
-            latest = self._latest.get(place)
+            latest = self._latest.get(location)
             if latest is None or not latest.is_alive():
-                latest = self._latest[place] = _Measurement(place)
+                latest = self._latest[location] = _Measurement(location)
                 if try_to_start(latest):
                     latest.join(WAIT_S)
             return latest.used_and_free

@@ -390,8 +390,8 @@ class Process(Generic[Facts]):
         for role in self._roles:
             own.register(role.collector(status))
         base = self.base
-        places = {"store": base.store, "metadata": base.metadata, "buffer": base.buffer}
-        own.register(DiskCollector(places))
+        locations = {"store": base.store, "metadata": base.metadata, "buffer": base.buffer}
+        own.register(DiskCollector(locations))
         own.register(self._backups)
 
         def make() -> Page:

@@ -303,7 +303,7 @@ class PchannelLogs:
         if kind is Kind.QUORUM and (problem := journals_problem(await self.journals())):
             return problem
         try:
-            env.places.check_kind(kind, "")
+            env.adapters.check_kind(kind, "")
         except InvalidRequest as error:
             if kind is not Kind.FILE:
                 return str(error)
@@ -334,5 +334,5 @@ class PchannelLogs:
             with contextlib.suppress(NotFound):
                 first = await self._client.open_log(FIRST_LOG)
                 mode = Kind((await first.describe()).options.mode)
-                return {"mode": str(self._client.environment.places.next_kind(mode, ""))}
+                return {"mode": str(self._client.environment.adapters.next_kind(mode, ""))}
         return {}

@@ -139,7 +139,7 @@ async def _wait_while(day, condition):
 
 async def _is_stored(store, mark):
     """Whether a log has an entry with these bytes, or any object of a log contains them."""
-    objects = store.environment.places.objects("")
+    objects = store.environment.adapters.objects("")
     try:
         for name in await store.list_logs():
             log = await store.open_log(name)

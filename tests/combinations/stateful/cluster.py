@@ -95,7 +95,7 @@ class _ShortDisk:
 
 
 def _give_short_disk(machine):
-    places = machine.places()
+    places = machine.adapters()
 
     async def open_on_disk():
         env = await places.open()
@@ -150,7 +150,7 @@ class Cluster:
             has_service=True,
             registry=None,
             gate=lambda: SimpleNamespace(is_open=True),
-            places={},
+            locations={},
             access=Access(),
         )
         self._console = Backend(view, self.application.runtime)

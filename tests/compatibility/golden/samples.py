@@ -46,14 +46,14 @@ from woodpecker.log.formats import endmark, records
 from woodpecker.log.formats.block import PackedBlock, pack
 from woodpecker.log.formats.sealed import IndexBuilder, encode_tail
 from woodpecker.log.rules.batcher import BatchMark, Draft
-from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, Place
+from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
 from woodpecker.log.rules.manifest import (
     Anchor,
     Claim,
     End,
     Ensemble,
-    FilePlace,
+    FileLocation,
     Manifest,
     Member,
     Options,
@@ -194,7 +194,7 @@ SEGMENT = Segment(
     base_seq=0,
     prev_digest=ZERO_DIGEST,
     storage=1,
-    place=FilePlace(host="host", boot="boot", buffer="buffer"),
+    place=FileLocation(host="host", boot="boot", buffer="buffer"),
     end=End(block=2, seq=3, digest=DIGEST),
     sealed=Sealed(key="the/key", size=4096, checksum=DIGEST),
     bytes=1234,
@@ -549,7 +549,10 @@ OWNER = Owner(replica="state", channel="rows", created_tick=1_700_000_000_000_00
 SNAPSHOT_HEAD = Head(
     owner=OWNER,
     snapshot=StoredSnapshot(seq=2, token=TOKEN, parts=9, digest=DIGEST),
-    places=(Place(90, 1, 1_700_000_000_000_900, 80, 3, 7, OWNER.created_tick, (40, 2)), Place(0)),
+    places=(
+        SnapshotPosition(90, 1, 1_700_000_000_000_900, 80, 3, 7, OWNER.created_tick, (40, 2)),
+        SnapshotPosition(0),
+    ),
     messages=61,
 )
 LISTING = Listing(owner=OWNER, kept=(SNAPSHOT_HEAD.snapshot,))

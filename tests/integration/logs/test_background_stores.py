@@ -153,7 +153,7 @@ async def test_sealed_in_place_or_by_copy_the_object_has_the_same_bytes(tmp_path
 
                 store.seal_in_place = never  # type: ignore[method-assign,assignment]
             assert await seal_log(env, "orders") >= 2
-            objects = env.places.objects("")
+            objects = env.adapters.objects("")
             keys = [info.key async for page in objects.list(manifest.log_id) for info in page]
             found.append({key: bytes((await objects.get(key))[0]) for key in keys})
             sealed = (await env.catalog.read("orders")).segments[0].sealed
@@ -200,7 +200,7 @@ async def test_a_log_of_files_moves_into_a_bucket_and_is_repaired_there(
         manifest = await env.catalog.read("orders")
         sealed = manifest.segments[0].sealed
         assert sealed is not None
-        objects = env.places.objects("")
+        objects = env.adapters.objects("")
         data = bytearray((await objects.get(sealed.key))[0])
         data[-300] ^= 1
 
@@ -263,7 +263,7 @@ async def test_workers_killed_again_and_again_lose_nothing(tmp_path: Path) -> No
         assert found == [payload(n) for n in range(manifest.trim_point, seq)]
         await log.verify()
         await BackgroundWorker(env).run_once()
-        objects = env.places.objects("")
+        objects = env.adapters.objects("")
         left = {info.key async for page in objects.list(log.log_id) for info in page}
         kept = {s.sealed.key async for s in env.segments(manifest) if s.sealed is not None}
         # Only a fast machine appends enough for the trims to drop a segment, which leaves a note.

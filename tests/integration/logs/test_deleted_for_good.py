@@ -52,7 +52,7 @@ async def test_what_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pla
     url = "memory://deleted-for-good" if place == "memory" else f"file://{tmp_path}/store"
     async with wp.connect(url, background=False) as client:
         log_id = await one_life(client)
-        objects = client.environment.places.objects("")
+        objects = client.environment.adapters.objects("")
         assert set(await left(objects, log_id)) == (
             {0} if place == "local disk" else {0, MARK_BYTES}
         )
@@ -67,7 +67,7 @@ async def test_what_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pla
     async with wp.connect(url, background=False, runtime=late) as client:
         await client.run_background()
         await client.run_background()  # a whole pass that finds nothing, then the grave goes
-        objects = client.environment.places.objects("")
+        objects = client.environment.adapters.objects("")
         assert await left(objects, log_id) == []
         kept = [*cursor, "meta/logs/orders"] if place == "network file system" else []
         assert (

@@ -53,7 +53,7 @@ class Store(Cli):
 
         async def replace_marker():
             async with wp.connect(self.path, background=False) as client:
-                await use_older_marker(client.environment.places.objects(""))
+                await use_older_marker(client.environment.adapters.objects(""))
 
         asyncio.run(replace_marker())
 

@@ -153,7 +153,7 @@ async def test_spares_are_few_and_do_not_stay(client, tmp_path, monkeypatch, end
     assert len(with_old_bytes(tmp_path)) == spares.PER_LOG
     if end == "time":
         monkeypatch.setattr(file_store, "KEEP_MS", 1)
-        client.environment.places.segments(Kind.FILE, "")._expire_spares()
+        client.environment.adapters.segments(Kind.FILE, "")._expire_spares()
         while list(tmp_path.rglob("*-spare.seg")):
             await asyncio.sleep(0.01)
     else:

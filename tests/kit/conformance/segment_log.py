@@ -10,7 +10,7 @@ from woodpecker.errors import Fenced, OutcomeUnknown
 from woodpecker.log.formats.block import Block, PackedBlock, pack
 from woodpecker.log.rules.batcher import BatchMark, Draft
 from woodpecker.log.rules.ids import ZERO_DIGEST, State
-from woodpecker.log.rules.manifest import End, Manifest, Place, Segment, placed
+from woodpecker.log.rules.manifest import End, Manifest, Segment, SegmentLocation, placed
 from woodpecker.log.rules.register import EndLog, GrantProducer
 from woodpecker.log.segments.base import SegmentRef, SegmentStore, SegmentWriter
 
@@ -42,7 +42,7 @@ class FakeLog:
 
     async def prepare(
         self, store: SegmentStore, *, timeout_ms: int = TIMEOUT_MS
-    ) -> tuple[Segment, Place | None, SegmentWriter]:
+    ) -> tuple[Segment, SegmentLocation | None, SegmentWriter]:
         """Make the next segment ready; where it begins is not known yet."""
         segment = Segment(
             id=self.manifest.next_segment_id,

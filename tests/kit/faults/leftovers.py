@@ -23,7 +23,7 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
     named |= {key for key in (manifest.register_key, manifest.anchor.register_key) if key}
     in_blocks = {segment.id for segment in segments if not segment.is_rewritten}
     stored: set[str] = set()
-    async for page in env.places.objects("").list(keys.log_prefix(manifest.log_id)):
+    async for page in env.adapters.objects("").list(keys.log_prefix(manifest.log_id)):
         for info in page:
             found = keys.parse_object(info.key)
             if isinstance(found, keys.BlockKey):
@@ -36,7 +36,7 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
     for key in sorted(named - stored):
         fail("I9", f"object {key} is named and missing")
     try:
-        buffer = env.places.segments(Kind.FILE, "")
+        buffer = env.adapters.segments(Kind.FILE, "")
     except InvalidRequest:
         return
     for segment_id, token in await buffer.held(manifest.log_id):

@@ -14,11 +14,11 @@ from woodpecker.log.segments.base import SegmentStore
 from woodpecker.log.segments.quorum.store import QuorumSegments
 from woodpecker.log.storage.base import ObjectStore
 from woodpecker.observability.base import Observer
-from woodpecker.testing.sim.adapters import Places
+from woodpecker.testing.sim.adapters import SimAdapters
 from woodpecker.testing.sim.trace import Trace
 
 
-class PlacesWithNodes(Places):
+class AdaptersWithNodes(SimAdapters):
     """``name`` is the one by which the network knows the process."""
 
     def __init__(

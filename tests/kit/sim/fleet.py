@@ -180,10 +180,10 @@ class Fleet:
 
     async def _serve(self, node: SimNode, machine: Machine, parts: AsyncExitStack) -> None:
         """As ``server/roles/logstore.py`` does it; returns when the node is to end."""
-        world, places = self.world, machine.places()
+        world, adapters = self.world, machine.adapters()
         disk = node.disk.open()
         parts.push_async_callback(disk.close)
-        client = Client(places.open, places.close, background=False)
+        client = Client(adapters.open, adapters.close, background=False)
         parts.push_async_callback(client.close)
         await _opened(client)
         env = client.environment
@@ -210,7 +210,7 @@ class Fleet:
             disk, machine.runtime, settings=settings, boot_seen=boot_seen, progress=session.progress
         )
         parts.push_async_callback(_closed, server)
-        keeper = NodeMaintenance(env, server, places.directory)
+        keeper = NodeMaintenance(env, server, adapters.directory)
         server.attach(keeper)
         parts.push_async_callback(keeper.stop)
         handler = WatchedHandler(
@@ -245,7 +245,7 @@ def _blocks_on(node: SimNode, log_id: str, segment_id: int) -> list[bytes]:
     blocks = []
     for number in range(0 if copy is None else copy.state.synced + 1):
         assert copy is not None
-        file, offset = copy.index.place(number)
+        file, offset = copy.index.address(number)
         begin = offset + RECORD_BYTES
         blocks.append(bytes(node.disk.journal[file][begin : begin + copy.index.size(number)]))
     return blocks

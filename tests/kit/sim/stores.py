@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from itertools import count
 from typing import Any, TypeVar
 
-from tests.kit.sim.adapters import PlacesWithNodes
+from tests.kit.sim.adapters import AdaptersWithNodes
 from tests.kit.sim.fleet import Fleet
 from tests.kit.sim.world import World
 
@@ -27,7 +27,7 @@ NODE_DISK_BYTES = 4 << 30
 T = TypeVar("T")
 
 
-class _BufferedPlaces(PlacesWithNodes):
+class _BufferedAdapters(AdaptersWithNodes):
     """Real files need threads, so a second bucket in memory stands in for the buffer disk."""
 
     buffer: SegmentStore
@@ -56,7 +56,7 @@ class Stores:
         """Return a new client, which is not open yet."""
         world, name = self._world, f"client-{next(self._numbers)}"
         runtime = SimRuntime(world.loop, f"{world.seed} {name}")
-        places = _BufferedPlaces(
+        adapters = _BufferedAdapters(
             name=name,
             runtime=runtime,
             observer=SILENT,
@@ -65,8 +65,8 @@ class Stores:
             network=world.network,
             default_kind=self._mode,
         )
-        places.buffer = ObjectSegments(MemoryObjectStore(self.buffer, runtime), runtime)
-        return Client(places.open, _leave_open, background=background)
+        adapters.buffer = ObjectSegments(MemoryObjectStore(self.buffer, runtime), runtime)
+        return Client(adapters.open, _leave_open, background=background)
 
     @property
     def used_bytes(self) -> int:

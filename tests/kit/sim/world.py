@@ -10,7 +10,7 @@ from typing import Any
 from tests.kit.history.checkers import Violation
 from tests.kit.history.events import Event
 from tests.kit.history.recorder import Recorder
-from tests.kit.sim.adapters import PlacesWithNodes
+from tests.kit.sim.adapters import AdaptersWithNodes
 from tests.kit.sim.network import MemoryNetwork
 from tests.kit.sim.witness import Witness
 
@@ -120,10 +120,10 @@ class Machine(PlainMachine):
 
         return Recorder(self.name, self.world.now_ns, write)
 
-    def places(self) -> PlacesWithNodes:
+    def adapters(self) -> AdaptersWithNodes:
         """The adapters of a client of the simulated store."""
         world = self.world
-        return PlacesWithNodes(
+        return AdaptersWithNodes(
             name=self.name,
             runtime=self.runtime,
             observer=Noting(self),

@@ -322,13 +322,13 @@ def stream_kafka_repeats_are_new() -> Patches:
 
 @mutant("the index never leads beyond an offset", STREAM)
 def stream_index_leads_beyond() -> Patches:
-    place = vars(index)["place_of_offset"]
+    place = vars(index)["start_of_offset"]
 
     def far(span: Any, vcid: int, offset: int) -> Any:
         marks = span.marks_of(vcid)
         return (marks.seqs[-1], marks.offsets[-1]) if marks.seqs else place(span, vcid, offset)
 
-    return [(index, "place_of_offset", far)]
+    return [(index, "start_of_offset", far)]
 
 
 @mutant("a right that was taken back ends", STREAM)

@@ -53,7 +53,7 @@ def watching_replacements(town: Town) -> Iterator[None]:
 
     def replacing(self: ArchiveStore, *args: Any, **options: Any) -> list[Replacement]:
         fold = self._sequencer.fold
-        before = {one.place: one for kept in fold.archives.values() for one in kept.slices}
+        before = {one.location: one for kept in fold.archives.values() for one in kept.slices}
         admitted = replace(self, *args, **options)
         for change in admitted:
             witness.check(fold, change, [before[place] for place in change.old])

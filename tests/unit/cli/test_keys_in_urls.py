@@ -34,7 +34,7 @@ async def test_the_consoles_commands_get_the_store_through_the_environment(monke
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", noting)
     monkeypatch.setenv("WOODPECKER_METADATA", "file:///of/another/store")
-    view = SimpleNamespace(places={"store": URL, "metadata": None}, access=Access())
+    view = SimpleNamespace(locations={"store": URL, "metadata": None}, access=Access())
     ran = await commands.run(view, ["config", "explain"])
     assert ran.code == 0 and b"s3://bucket/wal" in ran.out and b"another" not in ran.out
     assert started and KEY not in f"{started} {ran}"

@@ -61,4 +61,4 @@ async def test_one_partition_can_be_reset_while_another_has_no_leader(admin, lis
 
 async def test_a_missing_topic_is_not_found(admin):
     with pytest.raises(NotFound, match="no topic 'other'"):
-        await admin.places("other", EARLIEST, None)
+        await admin.offsets_at("other", EARLIEST, None)

@@ -181,7 +181,7 @@ class KillableMetadata:
         await self._inner.close()
 
 
-class MemoryPlaces:
+class MemoryAdapters:
     """One bucket, kind object."""
 
     def __init__(self, objects: ObjectStore, segments: SegmentStore) -> None:
@@ -246,7 +246,7 @@ class World:
             runtime=self.runtime,
             observer=SILENT,
             catalog=Catalog(metadata, self.runtime),
-            places=MemoryPlaces(objects, ObjectSegments(objects, self.runtime)),
+            adapters=MemoryAdapters(objects, ObjectSegments(objects, self.runtime)),
         )
 
 

@@ -132,7 +132,7 @@ class OpenStore:
         return OpenSource(self._kit, ref)
 
 
-class KitPlaces:
+class KitAdapters:
     def __init__(self, kit: LogKit) -> None:
         self._kit = kit
 
@@ -173,7 +173,7 @@ class LogKit:
             runtime=self.runtime,
             observer=SILENT,
             catalog=self.catalog,
-            places=KitPlaces(self),  # type: ignore[arg-type]
+            adapters=KitAdapters(self),  # type: ignore[arg-type]
         )
         self.owner = Ownership(log_id=LOG_ID, epoch=0, token="")
         self.waits = 0

@@ -17,7 +17,7 @@ from woodpecker.testing.virtual import on_virtual_time
 def other_process(site, zone=""):
     places = Site(site.cluster)
     places.store = site.cluster.store("backup", zone=zone)
-    return replace(site.env, places=places)
+    return replace(site.env, adapters=places)
 
 
 @on_virtual_time

@@ -215,7 +215,7 @@ async def test_a_cursor_holds_retention() -> None:
 async def test_a_worker_whose_clock_is_off_trims_nothing(caplog: pytest.LogCaptureFixture) -> None:
     world, log = await made(3, retention_age_s=3600, retention_bytes=1)
     env = world.env()
-    objects = env.places.objects("")
+    objects = env.adapters.objects("")
 
     async def clock_ms() -> int:
         return world.runtime.now_us() // 1000 - 301_000
@@ -292,7 +292,7 @@ async def test_a_sealed_object_with_another_end_goes_though_its_segment_is_in_a_
     world, log = await made(6)
     await run(world.env())
     env = world.env()
-    objects = env.places.objects("")
+    objects = env.adapters.objects("")
     for segment in [segment async for segment in env.segments(await log._manifest())][:4]:
         assert segment.end is not None
         for seq in (segment.end.seq - 1, segment.end.seq + 1):
@@ -320,7 +320,9 @@ async def test_a_sealed_object_goes_whose_segment_ended_empty_among_those_of_a_p
     await run(env)
     (page,) = (await log._manifest()).pages
     assert page.first_segment < empty < page.last_segment
-    await env.places.objects("").create(keys.sealed(log.log_id, empty, 5, "ab" * 16), b"left over")
+    await env.adapters.objects("").create(
+        keys.sealed(log.log_id, empty, 5, "ab" * 16), b"left over"
+    )
     assert await collect.collect_log(env, NAME) == 1
     assert await orphans(env, world, log) == []
     assert len(await entries(env, log)) == 6
@@ -383,7 +385,7 @@ async def test_a_segment_that_cannot_be_fenced_needs_force() -> None:
     writer = await log.open_writer()
     await writer.append(b"a")
     env = world.env()
-    store = env.places.segments(Options().mode, "")
+    store = env.adapters.segments(Options().mode, "")
 
     async def recover(*args: object, **kwargs: object) -> CloseSegment:
         raise Unavailable("it is on another host")

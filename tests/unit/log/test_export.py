@@ -139,7 +139,7 @@ async def test_sealing_during_the_export_does_not_disturb_it(tmp_path: Path) -> 
     log = await create(world.env())
     await fill(log, 3)
     env = world.env()
-    plain = env.places.objects("").get
+    plain = env.adapters.objects("").get
     reads = 0
 
     async def get(key: str, **place: int) -> object:
@@ -151,7 +151,7 @@ async def test_sealing_during_the_export_does_not_disturb_it(tmp_path: Path) -> 
             await BackgroundWorker(world.env()).run_once(NAME)
         return await plain(key, **place)
 
-    env.places.objects("").get = get  # type: ignore[method-assign,assignment]
+    env.adapters.objects("").get = get  # type: ignore[method-assign,assignment]
     path = tmp_path / "a.wpx"
     report = await export_log(env, NAME, log.log_id, path)
     assert reads >= 8

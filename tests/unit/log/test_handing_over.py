@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.unit.log.background_kit import NAME, Env, MemoryPlaces, World, create, fill
+from tests.unit.log.background_kit import NAME, Env, MemoryAdapters, World, create, fill
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.log.export import export
@@ -13,7 +13,7 @@ from woodpecker.log.export.export import export_log
 from woodpecker.log.export.import_file import import_log
 from woodpecker.log.handle import Log
 from woodpecker.log.rules.ids import Kind, State
-from woodpecker.log.rules.manifest import Ensemble, Member, Place, Segment
+from woodpecker.log.rules.manifest import Ensemble, Member, Segment, SegmentLocation
 from woodpecker.log.segments.base import ReadManifest, SegmentRef, SegmentWriter
 from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.storage.base import ObjectStore
@@ -42,7 +42,7 @@ class NodeSegments(ObjectSegments):
 
     async def prepare(  # type: ignore[override]
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[Place | None, SegmentWriter]:
+    ) -> tuple[SegmentLocation | None, SegmentWriter]:
         _, writer = await super().prepare(
             log_id, segment, read_manifest=read_manifest, timeout_ms=timeout_ms
         )
@@ -58,7 +58,7 @@ class NodeSegments(ObjectSegments):
             raise Unavailable("no node answers")
 
 
-class QuorumPlaces(MemoryPlaces):
+class QuorumAdapters(MemoryAdapters):
     """One bucket and its nodes."""
 
     def check_kind(self, kind: Kind, storage: str) -> None:
@@ -69,8 +69,8 @@ class QuorumPlaces(MemoryPlaces):
 async def made(segments: int = 2) -> tuple[World, Log, Env, NodeSegments]:
     world = World()
     env = world.env()
-    nodes = NodeSegments(env.places.objects(""), world)
-    env.places = QuorumPlaces(env.places.objects(""), nodes)
+    nodes = NodeSegments(env.adapters.objects(""), world)
+    env.adapters = QuorumAdapters(env.adapters.objects(""), nodes)
     await create(env)
     await Log(env, NAME, (await env.catalog.read(NAME)).log_id).alter(mode="quorum")
     log = Log(env, NAME, (await env.catalog.read(NAME)).log_id)

@@ -77,6 +77,6 @@ async def test_what_the_newest_manifest_names_and_is_not_there_is_damage() -> No
     first = (await log._manifest()).segments[0]
     assert first.sealed is not None
     await log.trim(4)
-    await world.env().places.objects("").delete([first.sealed.key])
+    await world.env().adapters.objects("").delete([first.sealed.key])
     with pytest.raises(Corrupt, match="is missing"):
         await retention_jobs.drop_trimmed(world.env(), NAME)

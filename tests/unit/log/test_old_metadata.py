@@ -44,7 +44,7 @@ async def test_a_sweep_with_old_metadata_deletes_nothing() -> None:
         now = await env.catalog.store.get(keys.manifest("a"))
         assert now is not None
         await env.catalog.store.put(now.key, old.value, expect=now.version)
-        objects = env.places.objects("")
+        objects = env.adapters.objects("")
         before = [info.key async for page in objects.list(log.log_id) for info in page]
         with pytest.raises(wp.Corrupt, match="old copy of the metadata"):
             await collect_log(env, "a")
@@ -174,7 +174,7 @@ async def test_an_old_version_of_the_manifests_object_is_refused_and_repaired():
 
 async def test_a_takeover_lists_twice_and_appends_and_rolls_never(client, monkeypatch):
     await write(await client.create_log("a", segment_max_blocks=2), b"one")
-    objects, listed = client.environment.places.objects(""), []
+    objects, listed = client.environment.adapters.objects(""), []
     real = objects.list
     monkeypatch.setattr(objects, "list", lambda at, **more: listed.append(at) or real(at, **more))
     async with (await client.open_log("a")).open_writer() as writer:
@@ -221,7 +221,7 @@ async def test_a_store_that_takes_no_note_is_freed_up_to_the_last_segment(client
     async def refuse(*_):
         raise wp.NotWritten("the bucket is full")
 
-    monkeypatch.setattr(env.places.objects(""), "create", refuse)
+    monkeypatch.setattr(env.adapters.objects(""), "create", refuse)
     assert await drop_trimmed(env, "a") == 2
     monkeypatch.undo()
     assert await drop_trimmed(env, "a") == 1
@@ -264,7 +264,7 @@ async def test_verify_names_a_damaged_note_and_rewrites_it(tmp_path, kind):
             await log.alter(mode=mode)
         await log.trim(1)
         await client.run_background("a")
-        objects = client.environment.places.objects("")
+        objects = client.environment.adapters.objects("")
         (key,) = [one.key async for page in objects.list("") for one in page if kind in one.key]
         await objects.delete([key])
         await log.verify()

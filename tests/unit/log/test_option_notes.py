@@ -86,7 +86,7 @@ async def test_notes_follow_an_outage(monkeypatch, hangs):
     registry = CollectorRegistry()
     async with a_log(registry) as (client, log):
         with monkeypatch.context() as outage:
-            outage.setattr(client.environment.places.objects(""), "create", fail)
+            outage.setattr(client.environment.adapters.objects(""), "create", fail)
             await log.alter(linger_ms=1)
             new = await client.create_log("b", linger_ms=2)
             await asyncio.sleep(60)

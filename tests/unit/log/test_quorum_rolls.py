@@ -48,7 +48,7 @@ class Site:
             runtime=runtime,
             observer=SILENT,
             catalog=Catalog(metadata, runtime),
-            places=self,
+            adapters=self,
         )
 
     async def writer(self, **options: object) -> LogWriter:
@@ -77,7 +77,7 @@ class Site:
     async def entries(self) -> list[bytes]:
         return [entry.payload async for entry in Log(self.env, NAME, LOG).read()]
 
-    # --- Places ---
+    # --- Adapters ---
 
     default_kind = Kind.QUORUM
 

@@ -28,7 +28,7 @@ async def test_a_single_missing_entry_at_the_end_is_reported():
         await write(log, b"two")
         old = await env.catalog.store.list("meta/")
         await log.alter(retention_age_s=86_400)
-        objects, prefix = env.places.objects(""), keys.block(log.log_id, 1, 0).rpartition("/")[0]
+        objects, prefix = env.adapters.objects(""), keys.block(log.log_id, 1, 0).rpartition("/")[0]
         await objects.delete([one.key async for page in objects.list(prefix) for one in page])
         await put_back(client, old)
         findings = await apply_repair(env, await plan_repair(env))

@@ -76,7 +76,7 @@ async def test_its_producers_are_found():
 @on_virtual_time
 async def test_verify_reports_the_loss_if_the_upload_is_gone_too():
     async with only_in_the_bucket() as world:
-        objects = world.site(3).env.places.objects("")
+        objects = world.site(3).env.adapters.objects("")
         await objects.delete([key for key in world.bucket.objects if "/sealed/0" in key])
         with pytest.raises(Corrupt, match="no replica has it any more"):
             await world.log(3).verify()

@@ -53,10 +53,10 @@ class Site:
             runtime=self.runtime,
             observer=SILENT,
             catalog=Catalog(store, self.runtime),
-            places=self,
+            adapters=self,
         )
 
-    # --- Places ---
+    # --- Adapters ---
 
     @property
     def default_kind(self) -> Kind:

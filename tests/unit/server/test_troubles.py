@@ -113,7 +113,7 @@ async def a_cluster(producers=3):
         stack.callback(asyncio.create_task(cluster.troubles.run(cluster.runtime)).cancel)
         view = View(
             store=cluster.store, connect=cluster.connect, has_service=True, registry=None,
-            gate=lambda: UsersOnly(first.authorizer), places={}, access=ACCESS,
+            gate=lambda: UsersOnly(first.authorizer), locations={}, access=ACCESS,
         )  # fmt: skip
         cluster.backend = Backend(view, cluster.runtime)
         stack.push_async_callback(cluster.backend.close)

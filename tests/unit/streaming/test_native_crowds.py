@@ -245,7 +245,7 @@ async def test_a_request_to_the_console_waits_for_its_turn_and_is_checked_afterw
         )
         view = View(
             store=None, connect=None, has_service=True, registry=None, gate=lambda: policy,
-            places={}, access=Access(), scheduler=lambda: service.node.scheduler,
+            locations={}, access=Access(), scheduler=lambda: service.node.scheduler,
         )  # fmt: skip
         backend = Backend(view, service.runtime)
         assert await Visit(backend, route, None, "").work() == "answer"

@@ -125,7 +125,7 @@ def test_a_grandchild_reads_from_every_position_and_time_in_its_ancestors():
         leader = cluster.leaders["p5001"]
         (vcid,) = leader.sequencer.fold.vchannels
         for number, position in enumerate(positions):
-            assert await leader.index.place_of_offset(vcid, number) == (position.seq, number)
+            assert await leader.index.start_of_offset(vcid, number) == (position.seq, number)
 
     run(scenario, **NEVER_ARCHIVED)
 
@@ -291,7 +291,7 @@ def test_a_backup_without_a_cut_starts_again_after_a_split(target, step, tmp_pat
                 assert len([*(tmp_path / "logs").iterdir()]) == 2
                 await backup.restore(new, tmp_path, ignore)
             else:
-                place = Site(store.environment.runtime, store, None).place()
+                place = Site(store.environment.runtime, store, None).location()
                 made = await backup.back_up_to(store, place, reports.__setitem__)
                 assert (made.logs, made.bytes) == (2, sum(one.bytes for one in reports.values()))
                 await backup.prune(place)

@@ -23,7 +23,7 @@ async def test_it_serves_its_program_and_lets_the_bucket_decide_on_others(
     async with wp.connect("memory://", background=False) as client:
         async with Standalone(client) as service, service.connect() as streaming:
             await streaming.create_channel("a")
-        objects = client.environment.places.objects("")
+        objects = client.environment.adapters.objects("")
         if had_users:
             await objects.create(DEMANDED, b"")
         monkeypatch.setattr(objects, "list", fail)

@@ -47,7 +47,7 @@ class Claims:
 
         Raises: Unavailable, Corrupt, InvalidRequest.
         """
-        key = keys.place_marker(self._store_id)
+        key = keys.storage_marker(self._store_id)
         try:
             data, _ = await objects.get(key)
         except NotFound:
@@ -63,7 +63,7 @@ class Claims:
         if not self._writes:
             return
         value = records.encode_store_marker(StoreMarker(store_id=self._store_id))
-        await ensure_object(objects, self._runtime, keys.place_marker(self._store_id), value)
+        await ensure_object(objects, self._runtime, keys.storage_marker(self._store_id), value)
 
     async def check_unmarked(self, storage: str, objects: ObjectStore, *, begins: bool) -> bool:
         """Validate a storage that has no marker against what the manifests list there.

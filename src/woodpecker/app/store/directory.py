@@ -53,7 +53,7 @@ def refuse_directory_on_windows() -> None:
     )
 
 
-def check_sqlite_place(path: Path, file_system: str) -> None:
+def check_sqlite_location(path: Path, file_system: str) -> None:
     """Refuse to write SQLite metadata that other machines may share. Raises: InvalidRequest."""
     if file_system in SHARED_FILE_SYSTEMS and exists(path / SQLITE_FILE):
         raise InvalidRequest(

@@ -220,13 +220,13 @@ def nodes_of(url: str) -> list[str]:
     Raises: InvalidRequest.
     """
     # Some versions of ``urlsplit`` reject a list of IPv6 addresses, so split by hand.
-    place, _, options = url.removeprefix(SCHEME).partition("?")
-    netloc, _, path = place.partition("/")
-    if "@" in place:
+    location, _, options = url.removeprefix(SCHEME).partition("?")
+    netloc, _, path = location.partition("/")
+    if "@" in location:
         raise InvalidRequest(
             f"{SCHEME}: a URL holds no secret: use secret_file= or {SECRET}, not a text before '@'"
         )
-    if options or path.strip("/") or "#" in place:
+    if options or path.strip("/") or "#" in location:
         raise InvalidRequest(
             f"{SCHEME}{netloc}: only nodes can be named here, {SCHEME}host:port,host:port; give "
             "options by keyword or by WOODPECKER_*"

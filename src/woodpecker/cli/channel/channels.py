@@ -287,14 +287,14 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         parts, (first, *others) = await read_points(admin, info, what)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
-        place, source = first.position, source_of(info.attributes)
+        position, source = first.position, source_of(info.attributes)
         return {
             **_facts(info),
             "compaction": compaction_of(info),
             "protected": is_protected(info.attributes),
             "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
-            "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
+            "read_point": {"seq": position.seq, "tick": position.tick, "term": position.term},
             "cursors": list(map(_cursor, listed.cursors)),
             "parts": [{"vcid": one.vcid, "pchannel": one.pchannel} for one in parts],
             "read_bytes": sum(one.read_bytes for one in (first, *others)),

@@ -55,8 +55,8 @@ def describe(ctx: typer.Context, group: GroupName, kafka: Brokers = None) -> Non
 
     found, protocol = _with_admin(session, kafka, work)
     assigned = [
-        (client, [f"{topic}:{index}" for topic, index in places])
-        for client, places in zip(found.clients, found.assigned, strict=True)
+        (client, [f"{topic}:{index}" for topic, index in partitions])
+        for client, partitions in zip(found.clients, found.assigned, strict=True)
     ]
     if session.is_json:
         assignments = [{"member": client, "partitions": names} for client, names in assigned]
@@ -101,14 +101,14 @@ def reset(
 
     Stop the group's consumers first.
     """
-    from woodpecker.app.positions import partition_of, place_of
+    from woodpecker.app.positions import parse_kafka_position, partition_of
 
     session: Session = ctx.obj
     session.writable()
     name, partition = partition_of(topic)
     if ":" in name:
         raise typer.BadParameter(f"{topic!r}: give TOPIC or TOPIC:PARTITION")
-    time_ms, offset = place_of(position)
+    time_ms, offset = parse_kafka_position(position)
 
     async def work(admin: GroupAdmin) -> tuple[bool, dict[TopicPartition, int]]:
         is_new = not await admin.exists(group)
@@ -135,7 +135,7 @@ def reset(
             file=sys.stderr,
         )
     if session.is_json:
-        print_json([_place(place, at) for place, at in found.items()])
+        print_json([_offset_fields(topic_partition, at) for topic_partition, at in found.items()])
         return
     for (_, index), at in sorted(found.items()):
         print(f"group {shown} continues from offset {at} in partition {index} of {name}")
@@ -172,8 +172,8 @@ def _facts(found: GroupFacts) -> dict[str, Any]:
     }
 
 
-def _place(place: TopicPartition, offset: int) -> dict[str, Any]:
-    return {"topic": place[0], "partition": place[1], "offset": offset}
+def _offset_fields(topic_partition: TopicPartition, offset: int) -> dict[str, Any]:
+    return {"topic": topic_partition[0], "partition": topic_partition[1], "offset": offset}
 
 
 def _offset(offset: int) -> int | str:

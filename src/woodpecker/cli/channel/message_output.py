@@ -64,7 +64,7 @@ class ConsumeOptions:
 
     @property
     def begin(self) -> str | ParsedPosition:
-        """The place given by ``--from``. Raises: InvalidRequest."""
+        """The position given by ``--from``. Raises: InvalidRequest."""
         return "earliest" if self.start is None else start_of(self.start)
 
     def writer(self, channel: Channel) -> Callable[[Message], bytes]:
@@ -118,13 +118,13 @@ class _Printer:
             decoded.payload = decoder.payload(message.payload)
         except Undecodable as error:
             partition = self._channel.partition_number or message.partition
-            place = (
+            position = (
                 "the tail"
                 if message.is_ephemeral
                 else f"position {message.position.seq}.{message.position.index}"
             )
             raise InvalidRequest(
-                f"the payload at {place} of channel {self._channel.name!r} (partition {partition}) "
+                f"the payload at {position} of channel {self._channel.name!r} (partition {partition}) "
                 f"cannot be decoded: {error}"
             ) from None
         if (key := decoder.key(message.key)) is not None:

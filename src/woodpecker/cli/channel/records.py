@@ -66,7 +66,7 @@ def line_of(message: Message | TickSignal, partition: int = 0) -> bytes:
 
 
 def message_from_json(line: bytes, number: int) -> Message:
-    """The message of line ``number``; its place has no meaning here. Raises: InvalidRequest."""
+    """The message of line ``number``; its position has no meaning here. Raises: InvalidRequest."""
     try:
         found = decode(line)
         if not isinstance(found, dict):

@@ -45,7 +45,7 @@ class ProduceOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InputPlace:
+class InputPosition:
     """The position at which a message was written."""
 
     seq: int
@@ -61,8 +61,8 @@ class Produced:
     """
 
     count: int
-    first: InputPlace | None
-    last: InputPlace | None
+    first: InputPosition | None
+    last: InputPosition | None
     producer: str
     epoch: int
     transaction: int | None = None  # its number
@@ -130,8 +130,8 @@ class _Sender:
             self._note(future.result())
         return Produced(
             count=self._count,
-            first=_place(self._first),
-            last=_place(self._last),
+            first=_input_position(self._first),
+            last=_input_position(self._last),
             producer=name_of(self._session.producer),
             epoch=self._session.epoch,
             partitions=self._partitions,
@@ -174,11 +174,11 @@ async def in_transaction(
     except asyncio.CancelledError:
         print(f"woodpecker: stopped; {fate}", file=sys.stderr)
         raise
-    place = _place(transaction.position)
+    position = _input_position(transaction.position)
     return Produced(
         count=count,
-        first=place,
-        last=place,
+        first=position,
+        last=position,
         producer=name_of(session.producer),
         epoch=session.epoch,
         transaction=0,  # the first one of this producer
@@ -244,10 +244,10 @@ def _message(found: Document, request: ProduceOptions, warned: set[str]) -> Mess
     return Message(found.data, key=key, type=request.type)
 
 
-def _place(position: Position | None) -> InputPlace | None:
+def _input_position(position: Position | None) -> InputPosition | None:
     if position is None:
         return None
-    return InputPlace(seq=position.seq, index=position.index, tick=position.tick)
+    return InputPosition(seq=position.seq, index=position.index, tick=position.tick)
 
 
 def _so_far(done: Produced) -> str:

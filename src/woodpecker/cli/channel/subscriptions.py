@@ -230,11 +230,11 @@ def reset(
             cursor, start_of(position, "POSITION")
         ), channel.partitions
 
-    place, partitions = with_streaming(session, work)
+    at, partitions = with_streaming(session, work)
     others = f" in partition 0, and is reset in all {partitions}" if partitions > 1 else ""
     session.report(
-        {"cursor": cursor, "seq": place.seq, "index": place.index},
-        f"subscription {cursor} continues from seq {place.seq}.{place.index}{others}",
+        {"cursor": cursor, "seq": at.seq, "index": at.index},
+        f"subscription {cursor} continues from seq {at.seq}.{at.index}{others}",
     )
 
 

@@ -268,10 +268,10 @@ def describe_transaction(
     if session.is_json:
         print_json(asdict(found))
     else:
-        place = "" if found.position is None else f" at seq {found.position.seq}"
+        position = "" if found.position is None else f" at seq {found.position.seq}"
         reason = f": {found.reason}" if found.reason else ""
         print(
-            f"transaction {number} of {producer} is {transaction_state(found.state)}{place}{reason}"
+            f"transaction {number} of {producer} is {transaction_state(found.state)}{position}{reason}"
         )
 
 

@@ -88,24 +88,24 @@ async def events(client: Client, start: datetime, *, follow: bool) -> AsyncItera
     """Of all who write the trail, in the order of time; while following, as they are found."""
     from woodpecker.streaming.auth.audit import PREFIX
 
-    places: dict[str, int] = {}
+    positions: dict[str, int] = {}
     found = [
         event
         for name in await client.list_logs(PREFIX)
-        async for event in _events_of(client, name, start, places, follow=False)
+        async for event in _events_of(client, name, start, positions, follow=False)
     ]
     for event in sorted(found, key=lambda event: event.at_us):
         yield event
     if follow:
-        async with aclosing(_new_events(client, start, places)) as new:
+        async with aclosing(_new_events(client, start, positions)) as new:
             async for event in new:
                 yield event
 
 
 async def _events_of(
-    client: Client, name: str, start: datetime, places: dict[str, int], *, follow: bool
+    client: Client, name: str, start: datetime, positions: dict[str, int], *, follow: bool
 ) -> AsyncIterator[Event]:
-    """Yield the events of one log, and keep its next seq in ``places``."""
+    """Yield the events of one log, and keep its next seq in ``positions``."""
     from woodpecker.streaming.core.access.events import read
 
     has_warned = False
@@ -113,9 +113,9 @@ async def _events_of(
         log = await client.open_log(name)
         while True:
             try:
-                async with log.read(places.get(name, start), follow=follow) as entries:
+                async with log.read(positions.get(name, start), follow=follow) as entries:
                     async for entry in entries:
-                        places[name] = entry.seq + 1
+                        positions[name] = entry.seq + 1
                         try:
                             event = read(entry.payload)
                         except (ValueError, TypeError):
@@ -128,15 +128,15 @@ async def _events_of(
                         else:
                             yield event
             except OutOfRange as error:
-                places[name] = error.earliest or 0  # it was trimmed meanwhile
+                positions[name] = error.earliest or 0  # it was trimmed meanwhile
             else:
                 return
     except NotFound:
-        places.pop(name, None)  # it was deleted, and may be created again
+        positions.pop(name, None)  # it was deleted, and may be created again
 
 
 async def _new_events(
-    client: Client, start: datetime, places: dict[str, int]
+    client: Client, start: datetime, positions: dict[str, int]
 ) -> AsyncGenerator[Event, None]:
     """Follow each log, because reading them all again and again would be expensive on a bucket."""
     import asyncio
@@ -149,7 +149,7 @@ async def _new_events(
 
     async def copy(name: str) -> None:
         try:
-            async for event in _events_of(client, name, start, places, follow=True):
+            async for event in _events_of(client, name, start, positions, follow=True):
                 await found.put(event)
         except WoodpeckerError as error:
             await found.put(error)

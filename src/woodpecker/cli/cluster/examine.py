@@ -54,13 +54,13 @@ async def examine(session: Session) -> Findings:
     _examine_secrets(session, found)
     await _examine_issuer(session, found)
     if session.has_store:
-        await _examine_place(session, found)
+        await _examine_location(session, found)
     if (given := session.config.text("streaming.address")) is not None:
         await _examine_addresses(session, given, found)
     return found
 
 
-async def _examine_place(session: Session, found: Findings) -> None:
+async def _examine_location(session: Session, found: Findings) -> None:
     if session.store.startswith(SCHEME):
         await _examine_nodes(session, found)
         await _examine_store(session, found)

@@ -115,7 +115,7 @@ def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
         raise InvalidRequest("no channel was created with a mode: give object or quorum")
     try:
         if Kind.FILE in kinds.values():
-            client.environment.places.check_kind(Kind.FILE, "")
+            client.environment.adapters.check_kind(Kind.FILE, "")
     except InvalidRequest as error:
         kinds = {pin: kind for pin, kind in kinds.items() if kind is not Kind.FILE}
         if not kinds:
@@ -152,7 +152,7 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     if wanted is Mode.QUORUM:
         return Kind.QUORUM
     env = client.environment
-    return env.places.next_kind(Kind.FILE, "") if env.url.startswith("file:") else Kind.OBJECT
+    return env.adapters.next_kind(Kind.FILE, "") if env.url.startswith("file:") else Kind.OBJECT
 
 
 async def release_empty_logs(

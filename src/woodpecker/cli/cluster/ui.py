@@ -77,7 +77,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
             has_service=await service.answers(),
             registry=None,
             gate=OwnerOnly,
-            places={name: session.config.text(name) for name in ("store", "metadata", "buffer")},
+            locations={name: session.config.text(name) for name in ("store", "metadata", "buffer")},
             access=session.access,
             schema_registry=configured(session.config.text),
         )

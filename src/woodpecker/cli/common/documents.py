@@ -47,10 +47,10 @@ def decode(data: bytes) -> Any:  # noqa: ANN401  whatever JSON can hold
         at = _AT_BYTE.search(str(error))
         if at is None:
             raise
-        place = int(at[1])
-        if word := _NOT_A_NUMBER.match(data, place):
+        offset = int(at[1])
+        if word := _NOT_A_NUMBER.match(data, offset):
             raise ValueError(f"JSON has no {word[0].decode()} {at[0]}; write null") from None
-        if "invalid character" in str(error) and (rest := data[place : place + 4]):
+        if "invalid character" in str(error) and (rest := data[offset : offset + 4]):
             raise ValueError(f"{error}: {named(rest.decode(errors='replace')[0])}") from None
         if "trailing characters" in str(error):
             raise ValueError(f"{error}; end each document with a line feed") from None
@@ -201,7 +201,7 @@ class _Brackets:
         return found
 
     def _marks(self, data: bytearray) -> Iterator[tuple[bytes, int]]:
-        """Yield each bracket outside of strings with its place, from where the last call stopped."""
+        """Yield each bracket outside of strings with its position, from where the last call stopped."""
         at = self._scanned
         while True:
             if self._is_in_string:

@@ -219,14 +219,14 @@ class GroupAdmin(Admin):
             Conflict: The group has members.
             NotFound, OutOfRange: As in ``places``.
         """
-        wanted = await self.places(topic, time, offset, partition)
+        wanted = await self.offsets_at(topic, time, offset, partition)
         if await self._share_group(await self._home(group), group):
             await self._restart(group, topic, wanted)
         else:
             await self._commit(group, topic, wanted)
         return wanted
 
-    async def places(
+    async def offsets_at(
         self, topic: str, time: int | None, offset: int | None, partition: int | None = None
     ) -> dict[TopicPartition, int]:
         """Return the offsets that ``reset`` would commit.
@@ -238,28 +238,41 @@ class GroupAdmin(Admin):
             OutOfRange: The offset lies beyond the end of every partition.
         """
         leaders = await self._leaders([topic])
-        places = [place for place in leaders if partition in (None, place[1])]
-        if not places:
+        partitions = [
+            topic_partition
+            for topic_partition in leaders
+            if partition in (None, topic_partition[1])
+        ]
+        if not partitions:
             what = "topic" if partition is None else f"partition {partition} of topic"
             raise NotFound(f"there is no {what} {topic!r}: see `woodpecker channel list`")
-        ends = await self._offsets(places, LATEST, leaders)
+        ends = await self._offsets(partitions, LATEST, leaders)
         if offset is None:
             assert time is not None
-            found = await self._offsets(places, time, leaders)
+            found = await self._offsets(partitions, time, leaders)
         elif offset > (end := max(ends.values(), default=0)):
             text = f"offset {offset} is beyond the end of {topic!r}, which is {end}"
             raise OutOfRange(f"{text}: {_instead_of(offset)}", tail=end)
         else:
-            begins = await self._offsets(places, EARLIEST, leaders)
-            found = {place: min(max(offset, begins[place]), ends[place]) for place in places}
-        return {place: ends[place] if at < 0 else at for place, at in found.items()}
+            begins = await self._offsets(partitions, EARLIEST, leaders)
+            found = {
+                topic_partition: min(max(offset, begins[topic_partition]), ends[topic_partition])
+                for topic_partition in partitions
+            }
+        return {
+            topic_partition: ends[topic_partition] if at < 0 else at
+            for topic_partition, at in found.items()
+        }
 
     async def bounds(self, topic: str) -> dict[int, tuple[int, int]]:
         """Return the first offset and the end offset of each partition of a topic."""
         leaders = await self._leaders([topic])
         firsts = await self._offsets(list(leaders), EARLIEST, leaders)
         ends = await self._offsets(list(leaders), LATEST, leaders)
-        return {place[1]: (firsts[place], ends[place]) for place in leaders}
+        return {
+            topic_partition[1]: (firsts[topic_partition], ends[topic_partition])
+            for topic_partition in leaders
+        }
 
     async def delete(self, group: str) -> None:
         """Delete a group with its offsets. Raises: NotFound, or Conflict if it has members."""
@@ -312,7 +325,7 @@ class GroupAdmin(Admin):
         _check(answer.error_code, found.group_id)
         queues = {(t.topic_name, p.partition_index): p for t in answer.topics for p in t.partitions}
         leaders = await self._leaders({topic for topic, _ in queues})
-        starts = {place: one.start_offset for place, one in queues.items()}
+        starts = {topic_partition: one.start_offset for topic_partition, one in queues.items()}
         return GroupFacts(
             group=found.group_id,
             state=found.group_state,
@@ -379,25 +392,35 @@ class GroupAdmin(Admin):
         self, committed: dict[TopicPartition, int], leaders: Leaders
     ) -> list[PartitionLag]:
         ends = await self._offsets(committed, LATEST, leaders)
-        unread = [place for place, offset in committed.items() if offset < ends.get(place, 0)]
+        unread = [
+            topic_partition
+            for topic_partition, offset in committed.items()
+            if offset < ends.get(topic_partition, 0)
+        ]
         begins = await self._offsets(unread, EARLIEST, leaders)
         backlogs = {
-            place: _Backlog(max(begins.get(place, 0), offset, 0), max(ends.get(place, offset), 0))
-            for place, offset in sorted(committed.items())
+            topic_partition: _Backlog(
+                max(begins.get(topic_partition, 0), offset, 0),
+                max(ends.get(topic_partition, offset), 0),
+            )
+            for topic_partition, offset in sorted(committed.items())
         }
         for leader in dict.fromkeys(filter(None, leaders.values())):
             led = [p for p, one in backlogs.items() if one.needs_look and leaders.get(p) == leader]
             for at in range(0, len(led), LOOKS_AT_ONCE):
-                some = {place: backlogs[place] for place in led[at : at + LOOKS_AT_ONCE]}
+                some = {
+                    topic_partition: backlogs[topic_partition]
+                    for topic_partition in led[at : at + LOOKS_AT_ONCE]
+                }
                 await self._find_first_unread(leader, some)
         progress = []
-        for place, backlog in backlogs.items():
-            topic, partition = place
+        for topic_partition, backlog in backlogs.items():
+            topic, partition = topic_partition
             progress.append(
                 PartitionLag(
                     topic=topic,
                     partition=partition,
-                    offset=committed[place],
+                    offset=committed[topic_partition],
                     end=backlog.end,
                     messages=max(backlog.end - backlog.first, 0),
                     seconds=backlog.seconds,
@@ -422,7 +445,7 @@ class GroupAdmin(Admin):
 
     async def _offsets(
         self,
-        places: Sequence[TopicPartition] | dict[TopicPartition, int],
+        partitions: Sequence[TopicPartition] | dict[TopicPartition, int],
         time: int,
         leaders: Leaders,
     ) -> dict[TopicPartition, int]:
@@ -430,12 +453,12 @@ class GroupAdmin(Admin):
         asked: dict[Address, dict[str, list[ListOffsetsPartition]]] = defaultdict(
             lambda: defaultdict(list)
         )
-        for place in places:
+        for topic_partition in partitions:
             # A group may still have offsets in a topic that was deleted.
-            if place not in leaders:
+            if topic_partition not in leaders:
                 continue
-            name, index = place
-            if (leader := leaders[place]) is None:
+            name, index = topic_partition
+            if (leader := leaders[topic_partition]) is None:
                 raise Unavailable(f"partition {index} of {name!r} has no leader now; try again")
             asked[leader][name].append(ListOffsetsPartition(partition_index=index, timestamp=time))
         found = {}
@@ -453,12 +476,16 @@ class GroupAdmin(Admin):
         """Move each backlog past its gaps, and find the age of its first message."""
         empty_fetches, budget = 0, WorkBudget()
         while empty_fetches < MOST_EMPTY_FETCHES and (
-            offsets := {place: one.first for place, one in backlogs.items() if one.needs_look}
+            offsets := {
+                topic_partition: one.first
+                for topic_partition, one in backlogs.items()
+                if one.needs_look
+            }
         ):
             batches = await self._batches_at(leader, offsets)
             empty_fetches = 0 if batches else empty_fetches + 1
-            for place, data in batches.items():
-                await backlogs[place].look_at(data, self._runtime.now_us() / 1e6, budget)
+            for topic_partition, data in batches.items():
+                await backlogs[topic_partition].look_at(data, self._runtime.now_us() / 1e6, budget)
 
     async def _batches_at(
         self, leader: Address, offsets: dict[TopicPartition, int]

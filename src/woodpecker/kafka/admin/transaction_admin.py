@@ -108,7 +108,7 @@ class TransactionAdmin(Admin):
 
     def _facts(self, found: DescribedTransaction) -> TransactionFacts:
         age_ms = max(self._runtime.now_us() // 1000 - found.transaction_start_time_ms, 0)
-        places = sorted((one.topic, index) for one in found.topics for index in one.partitions)
+        partitions = sorted((one.topic, index) for one in found.topics for index in one.partitions)
         return TransactionFacts(
             transactional_id=found.transactional_id,
             state=found.transaction_state,
@@ -116,7 +116,7 @@ class TransactionAdmin(Admin):
             epoch=found.producer_epoch,
             timeout_ms=found.transaction_timeout_ms,
             seconds=age_ms / 1000 if found.transaction_state in UNFINISHED else None,
-            partitions=[f"{topic}:{index}" for topic, index in places],
+            partitions=[f"{topic}:{index}" for topic, index in partitions],
         )
 
 

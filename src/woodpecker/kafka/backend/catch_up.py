@@ -1,4 +1,4 @@
-"""Keeps the lagging partitions of one consumer at about the same place in their log.
+"""Keeps the lagging partitions of one consumer at about the same position in their log.
 
 Partitions share a log, and the runs that are read from it are cached only briefly. If each partition
 advanced at its own pace, they would drift apart and each would read the log for itself. So a
@@ -31,8 +31,8 @@ class CatchUpPace:
     def __init__(self) -> None:
         self.admit: Callable[[int], bool] | None = None
         # For each log, the sorted pairs of seq and vcid.
-        self._places: dict[str, list[tuple[int, int]]] = {}
-        self._earlier_places: dict[str, list[tuple[int, int]]] = {}
+        self._seqs: dict[str, list[tuple[int, int]]] = {}
+        self._earlier_seqs: dict[str, list[tuple[int, int]]] = {}
         # For each vcid, the number of consecutive requests in which it was ahead.
         self._waits: dict[int, int] = {}
         self._earlier_waits: dict[int, int] = {}
@@ -41,12 +41,12 @@ class CatchUpPace:
     @property
     def is_behind(self) -> bool:
         """Whether the latest Fetch had to read from the log or the archive."""
-        return bool(self._places) or self._first_slice_ms is not None
+        return bool(self._seqs) or self._first_slice_ms is not None
 
     def begin_fetch(self) -> None:
         """Forget the partitions that the previous request did not read from the log."""
-        if self._places or self._earlier_places:
-            self._earlier_places, self._places = self._places, {}
+        if self._seqs or self._earlier_seqs:
+            self._earlier_seqs, self._seqs = self._seqs, {}
             self._earlier_waits, self._waits = self._waits, {}
         self._first_slice_ms = None
 
@@ -58,13 +58,13 @@ class CatchUpPace:
 
     def may_read(self, log: str, vcid: int, seq: int, run_seqs: int) -> bool:
         """Return whether a partition may read the log at ``seq`` now. A run has ``run_seqs`` seqs."""
-        places = self._places.setdefault(log, [])
-        insort(places, (seq, vcid))
+        seqs = self._seqs.setdefault(log, [])
+        insort(seqs, (seq, vcid))
         first, end = seq - INDEPENDENT_RUNS * run_seqs, seq - TOGETHER_RUNS * run_seqs
-        for known in (places, self._earlier_places.get(log, [])):
+        for known in (seqs, self._earlier_seqs.get(log, [])):
             at = bisect_left(known, (first, 0))
-            # One of the two may be the earlier place of this partition itself.
-            if any(place < end and other != vcid for place, other in known[at : at + 2]):
+            # One of the two may be the earlier position of this partition itself.
+            if any(other_seq < end and other != vcid for other_seq, other in known[at : at + 2]):
                 waits = self._waits[vcid] = self._earlier_waits.get(vcid, 0) + 1
                 return waits > MOST_WAITS
         return True

@@ -157,9 +157,9 @@ class BatchFetcher:
             OutOfRange: The log was trimmed. Refused and the errors of the store pass through too.
         """
         leader, view, now_ms = self._leader, self._view, self._leader.runtime.monotonic_ms
-        end, place = found.end, view.place_of(found.next)
+        end, scan_start = found.end, view.scan_start_of(found.next)
         reader = OffsetReader(
-            leader, view.vcid, found.next, end, committed=found.is_committed, place=place
+            leader, view.vcid, found.next, end, committed=found.is_committed, scan_start=scan_start
         )
         reader.admit = found.admit
         is_paced = reader.is_in_archive and pace and not pace.may_wait_for_slice(now_ms())
@@ -177,7 +177,7 @@ class BatchFetcher:
                 return
         while await self._step(found, reader, until_ms):
             if found.batches or reader.next >= end or now_ms() >= until_ms:
-                view.remember(found.next, reader.place)
+                view.remember(found.next, reader.scan_start)
                 return
 
     async def _step(
@@ -211,8 +211,8 @@ class BatchFetcher:
                 )
             if not has_room:
                 is_added, meta = found.next == batch.end, source.meta
-                place = (meta.end, batch.end) if is_added else (meta.seq, batch.offset)
-                self._view.remember(found.next, place)
+                scan_start = (meta.end, batch.end) if is_added else (meta.seq, batch.offset)
+                self._view.remember(found.next, scan_start)
                 return False
         found.skip_to(reader.next)
         await leader.runtime.sleep_ms(0)

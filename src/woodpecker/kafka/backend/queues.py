@@ -107,10 +107,10 @@ class ShareQueues:
         """Change the queues that the group has in the topics with these vcids."""
 
         async def change(channel: Channel, _index: int) -> None:
-            place = _place(channel, group)
-            for found in (await self._ask(ListQueues(**place))).queues:
+            fields = _queue_fields(channel, group)
+            for found in (await self._ask(ListQueues(**fields))).queues:
                 if any(getattr(found, name) != value for name, value in given.items()):
-                    await self._ask(ChangeQueue(**place, **given))
+                    await self._ask(ChangeQueue(**fields, **given))
 
         async def change_topic(topic: Topic) -> None:
             try:
@@ -149,12 +149,12 @@ class ShareQueues:
         initial = await self._settings_for_new(group, topic, vcid) | given
 
         async def create(channel: Channel, index: int) -> None:
-            place = _place(channel, group)
+            fields = _queue_fields(channel, group)
             # Native workers create their queue in all partitions, so this one was added later [C93].
             start = _start(EARLIEST if initial.get("holds") else starts[index])
-            found = await self._ask(CreateQueue(**place, **initial, start=start))
+            found = await self._ask(CreateQueue(**fields, **initial, start=start))
             if any(getattr(found, name) != value for name, value in given.items()):
-                await self._ask(ChangeQueue(**place, **given))
+                await self._ask(ChangeQueue(**fields, **given))
 
         await self._in_partitions(topic, vcid, create, starts)
 
@@ -163,7 +163,7 @@ class ShareQueues:
         found = {}
 
         async def describe(channel: Channel, index: int) -> None:
-            for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:
+            for one in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
                 lag = one.waiting + one.running + one.delayed
                 found[index] = QueueProgress(start=one.first, lag=lag, workers=one.workers)
 
@@ -175,9 +175,9 @@ class ShareQueues:
         initial = await self._settings_for_new(group, topic, vcid)
 
         async def reset(channel: Channel, index: int) -> None:
-            place = _place(channel, group)
-            await self._ask(CreateQueue(**place, **initial, offset=offsets[index]))
-            await self._ask(ResetQueue(**place, offset=offsets[index]))
+            fields = _queue_fields(channel, group)
+            await self._ask(CreateQueue(**fields, **initial, offset=offsets[index]))
+            await self._ask(ResetQueue(**fields, offset=offsets[index]))
 
         await self._in_partitions(topic, vcid, reset, offsets)
 
@@ -185,7 +185,7 @@ class ShareQueues:
         """Delete the group's queues in a topic."""
 
         async def remove(channel: Channel, _index: int) -> None:
-            await self._ask(RemoveQueue(**_place(channel, group)))
+            await self._ask(RemoveQueue(**_queue_fields(channel, group)))
 
         async def remove_first(channel: Channel, index: int) -> None:
             await remove(channel, index)
@@ -222,7 +222,7 @@ class ShareQueues:
         found = _of_queue({name: value_of(self._defaults, name) for name in OF_QUEUES})
 
         async def copy(channel: Channel, _index: int) -> None:
-            for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:
+            for one in (await self._ask(ListQueues(**_queue_fields(channel, group)))).queues:
                 found.update({name: getattr(one, name) for name in QueueSettings.__struct_fields__})
 
         await self._in_partitions(topic, vcid, copy, [0])
@@ -250,7 +250,7 @@ class ShareQueues:
             raise refused_by(error) from error
 
 
-def _place(channel: Channel, group: str) -> dict[str, Any]:
+def _queue_fields(channel: Channel, group: str) -> dict[str, Any]:
     return {"pchannel": channel.pchannel, "vcid": channel.vcid, "name": group}
 
 

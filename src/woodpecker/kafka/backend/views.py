@@ -8,7 +8,7 @@ from collections.abc import Callable
 from woodpecker.streaming.core.read.marks import BatchStart
 from woodpecker.streaming.node.leader import PchannelLeader
 
-PLACES = 64  # how many places of lagging consumers are remembered
+REMEMBERED_STARTS = 64  # how many places of lagging consumers are remembered
 
 
 class PartitionView:
@@ -22,8 +22,8 @@ class PartitionView:
         self.vcid = vcid
         self._ends = leader.tail.next_offsets
         self._ends[vcid] = leader.durable.end_offset(vcid)
-        # Maps an offset to the place from which to scan for it.
-        self._places: OrderedDict[int, BatchStart] = OrderedDict()
+        # Maps an offset to the position from which to scan for it.
+        self._scan_starts: OrderedDict[int, BatchStart] = OrderedDict()
         self._listeners = leader.listeners
 
     @property
@@ -39,13 +39,13 @@ class PartitionView:
         """Call ``on_more`` whenever the partition changes. Return a function that stops this."""
         return self._listeners.watch(self.vcid, on_more)
 
-    def place_of(self, offset: int) -> BatchStart:
-        """Return the place that ``remember`` stored for ``offset``, or else seq 0."""
-        return self._places.get(offset, (0, 0))
+    def scan_start_of(self, offset: int) -> BatchStart:
+        """Return the position that ``remember`` stored for ``offset``, or else seq 0."""
+        return self._scan_starts.get(offset, (0, 0))
 
-    def remember(self, offset: int, place: BatchStart) -> None:
-        """Remember that the batch with ``offset`` begins at ``place`` or later."""
-        self._places[offset] = place
-        self._places.move_to_end(offset)
-        if len(self._places) > PLACES:
-            self._places.popitem(last=False)
+    def remember(self, offset: int, scan_start: BatchStart) -> None:
+        """Remember that the batch with ``offset`` begins at ``scan_start`` or later."""
+        self._scan_starts[offset] = scan_start
+        self._scan_starts.move_to_end(offset)
+        if len(self._scan_starts) > REMEMBERED_STARTS:
+            self._scan_starts.popitem(last=False)

@@ -397,7 +397,7 @@ class _Export:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
         count = 0
         for storage in manifest.storages:
-            count += await self._write_objects_of(output, self._env.places.objects(storage))
+            count += await self._write_objects_of(output, self._env.adapters.objects(storage))
         return count
 
     async def _write_objects_of(self, output: Output, objects: ObjectStore) -> int:

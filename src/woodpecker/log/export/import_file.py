@@ -135,7 +135,7 @@ async def _warn_without_nodes(env: Environment, manifest: Manifest) -> None:
             _log.warning(
                 "log %r is in mode quorum, and this store has no LogStore nodes to write to: start "
                 "them, or run `woodpecker log alter %s --mode %s`",
-                manifest.name, manifest.name, env.places.default_kind,
+                manifest.name, manifest.name, env.adapters.default_kind,
             )  # fmt: skip
 
 
@@ -144,9 +144,9 @@ def _fitting(env: Environment, options: Options) -> Options:
     if env.default_sealing == "rewrite":
         options = replace(options, sealing="rewrite")
     try:
-        env.places.check_kind(options.mode, "")
+        env.adapters.check_kind(options.mode, "")
     except InvalidRequest:
-        return replace(options, mode=env.places.default_kind)
+        return replace(options, mode=env.adapters.default_kind)
     return options
 
 
@@ -454,7 +454,7 @@ class _Writing:
         self._manifest = manifest
         self._plan = plan
         self._frames = frames
-        self._objects = env.places.objects(manifest.storages[0])
+        self._objects = env.adapters.objects(manifest.storages[0])
         self._history = History(self._objects, env.runtime)
         self._register = plan.before
         self._chained = bytes.fromhex(manifest.anchor.digest)

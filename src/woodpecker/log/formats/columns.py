@@ -25,7 +25,7 @@ Headers = tuple[tuple[bytes, bytes], ...]
 MAX_PRODUCER_BYTES = 200
 MAX_CALLER_COLUMN_BYTES = 64 << 10
 
-_MARK_LENGTHS = 64  # ``HeaderColumn`` notes the place of one name or value in so many
+_MARK_LENGTHS = 64  # ``HeaderColumn`` notes the position of one name or value in so many
 _U32 = struct.Struct("<I")
 # first, count, producer epoch, sequence, id length, column length.
 # An array of "L" converts numbers faster than one of "Q", but has only 32 bits on Windows.

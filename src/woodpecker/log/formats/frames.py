@@ -137,9 +137,9 @@ class Parser:
         """Parse bytes that are already in another buffer. Raises: as ``received``."""
         view = memoryview(data)
         while view:
-            place = self.buffer()
-            count = min(len(place), len(view))
-            place[:count] = view[:count]
+            buffer = self.buffer()
+            count = min(len(buffer), len(view))
+            buffer[:count] = view[:count]
             view = view[count:]
             yield from self.received(count)
 

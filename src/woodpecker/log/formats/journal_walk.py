@@ -165,10 +165,10 @@ class _Walk:
             if is_zero(view):
                 continue
             is_blank = False
-            for place in range(0, len(view), UNIT_BYTES):
-                head = parse_record(view, self._seed, place)
+            for offset in range(0, len(view), UNIT_BYTES):
+                head = parse_record(view, self._seed, offset)
                 if head is not None and head.group_units and self._is_later(head):
-                    return start + place, is_blank
+                    return start + offset, is_blank
         return None, is_blank
 
     def _group(

@@ -56,7 +56,7 @@ from woodpecker.log.rules.ids import check_name
 
 STORE_MARKER = "woodpecker.json"
 METADATA_MARKER = "meta/store"
-PLACE_MARKERS = "stores/"
+STORAGE_MARKERS = "stores/"
 LOGS = "meta/logs/"  # prefixes, for listings
 CURSORS = "meta/cursors/"
 LEASES = "meta/leases/"
@@ -174,9 +174,9 @@ def proof(process: str) -> str:
     return PROOFS + process
 
 
-def place_marker(store_id: str) -> str:
+def storage_marker(store_id: str) -> str:
     """Marker that a store leaves in the storages that its logs were given later."""
-    return PLACE_MARKERS + _hex(store_id)
+    return STORAGE_MARKERS + _hex(store_id)
 
 
 def health_probe(node: str, number: int) -> str:

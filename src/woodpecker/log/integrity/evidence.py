@@ -23,7 +23,7 @@ Location = tuple[Kind, str]
 def keeper_of(env: Stores, kind: Kind, storage: str) -> KeepsSegments | None:
     """Return the buffer directory or the nodes, if this client can use them."""
     with suppress(InvalidRequest):
-        if isinstance(store := env.places.segments(kind, storage), KeepsSegments):
+        if isinstance(store := env.adapters.segments(kind, storage), KeepsSegments):
             return store
     return None
 
@@ -59,7 +59,7 @@ class Search:
 
     def _location_of(self, manifest: Manifest) -> Location:
         storage = manifest.storages[manifest.storage]
-        return self._env.places.next_kind(manifest.options.mode, storage), storage
+        return self._env.adapters.next_kind(manifest.options.mode, storage), storage
 
     def _add(self, location: Location) -> None:
         if location not in self.locations:
@@ -107,7 +107,7 @@ class Search:
         await self._list(storage, prefix, f"{prefix}{floor_of(self._manifest, log_id):012}")
 
     async def _list(self, storage: str, prefix: str, start_after: str) -> None:
-        objects = self._env.places.objects(storage)
+        objects = self._env.adapters.objects(storage)
         async with closing(objects.list(prefix, start_after=start_after)) as pages:
             async for page in pages:
                 for info in page:

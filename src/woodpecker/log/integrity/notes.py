@@ -40,7 +40,7 @@ async def write_note(env: Stores, key: str, manifest: Manifest | None) -> None:
         return
     data = b"" if manifest is None else records.encode_manifest(at_anchor(manifest))
     try:
-        await ensure_object(env.places.objects(""), env.runtime, key, data)
+        await ensure_object(env.adapters.objects(""), env.runtime, key, data)
     except OutcomeUnknown as error:
         # A note alone changes nothing that a caller can see.
         raise Unavailable(str(error)) from error
@@ -82,7 +82,7 @@ def at_anchor(manifest: Manifest) -> Manifest:
 
 async def read_note(env: Stores, key: str) -> Manifest | None:
     """Return the manifest in a note, or None if it was deleted. Raises: Corrupt, Unavailable."""
-    objects = env.places.objects("")
+    objects = env.adapters.objects("")
     with suppress(NotFound):
         data, _ = await objects.get(key)
         try:
@@ -103,7 +103,7 @@ async def damaged_notes(env: Stores, manifest: Manifest) -> dict[str, Corrupt]:
         return damaged
     listed = [
         note.key
-        async for page in env.places.objects("").list(notes.plain(manifest.log_id, ""))
+        async for page in env.adapters.objects("").list(notes.plain(manifest.log_id, ""))
         for info in page
         if (note := notes.parse(info.key)) is not None and note.kind != notes.DELETED
     ]
@@ -127,7 +127,7 @@ def possible_moves(manifest: Manifest) -> dict[str, Manifest]:
 
 async def rewrite_note(env: Stores, key: str, manifest: Manifest) -> None:
     """Replace a damaged note. That of any anchor gives way to that of the manifest's anchor."""
-    await env.places.objects("").delete([key])
+    await env.adapters.objects("").delete([key])
     if (note := notes.parse(key)) is not None and note.kind == notes.OPTIONS:
         await write_note(env, notes.options(manifest, note.number), manifest)
     elif not key.startswith(notes.plain(manifest.log_id, notes.ANCHOR)):
@@ -142,7 +142,7 @@ async def name_notes(env: Stores, prefix: str) -> dict[str, str]:
         return {}
     return {
         log_id: info.key
-        async for page in env.places.objects("").list(prefix)
+        async for page in env.adapters.objects("").list(prefix)
         for info in page
         if (log_id := notes.named_log(info.key)) is not None
     }
@@ -150,7 +150,7 @@ async def name_notes(env: Stores, prefix: str) -> dict[str, str]:
 
 async def complete_anchor(env: Stores, manifest: Manifest, listed: Sequence[notes.NoteKey]) -> None:
     """Note the last trim if an older version has left that out, and delete outdated notes of trims."""
-    objects = env.places.objects("")
+    objects = env.adapters.objects("")
     anchors = sorted(one.key for one in listed if one.kind == notes.ANCHOR)
     key = notes.anchor(manifest)
     is_missing = manifest.anchor.first_segment > 0 and key > max(anchors, default="")

@@ -31,7 +31,7 @@ async def note_store(env: Environment) -> None:
 
 async def are_all_journals_noted(env: Environment) -> bool:
     """Whether the bucket's list of journals is known to be complete [C630]. Raises: Unavailable."""
-    objects = env.places.objects("")
+    objects = env.adapters.objects("")
     with suppress(NotFound):
         if records.decode_store_marker((await objects.get(keys.STORE_MARKER))[0]).notes_journals:
             return True
@@ -56,7 +56,7 @@ async def note_log(env: Environment, name: str) -> None:
 
 async def noted_journals(env: Environment) -> list[Member]:
     """Return the journals that the bucket remembers. Raises: Unavailable."""
-    pages = env.places.objects("").list(notes.JOURNALS)
+    pages = env.adapters.objects("").list(notes.JOURNALS)
     return [one async for page in pages for info in page if (one := notes.noted_journal(info.key))]
 
 
@@ -77,7 +77,7 @@ async def note_journals(env: Environment) -> None:
             if member not in noted:
                 await write_note(env, notes.journal(member), None)
         if outdated:
-            await env.places.objects("").delete([notes.journal(one) for one in outdated])
+            await env.adapters.objects("").delete([notes.journal(one) for one in outdated])
 
 
 async def note_journals_patiently(env: Environment) -> None:

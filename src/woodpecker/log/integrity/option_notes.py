@@ -44,7 +44,7 @@ def newest_options(listed: Iterable[notes.NoteKey]) -> notes.NoteKey | None:
 
 async def list_options(env: Stores, log_id: str) -> list[notes.NoteKey]:
     """List the notes of a log's options. Raises: Unavailable."""
-    pages = env.places.objects("").list(notes.plain(log_id, notes.OPTIONS))
+    pages = env.adapters.objects("").list(notes.plain(log_id, notes.OPTIONS))
     return [note async for page in pages for info in page if (note := notes.parse(info.key))]
 
 
@@ -93,7 +93,7 @@ async def _read_after(
         return now, serial.number, version
     are_equal = newest.digest == notes.options_digest(now)
     if lacks_options(noted=newest.number, recorded=serial.number, are_equal=are_equal):
-        where = f"{env.places.objects('').url}/{newest.key}"
+        where = f"{env.adapters.objects('').url}/{newest.key}"
         raise stale_error(
             f"log {log.name!r}: {where} shows that its options were changed, but "
             f"{env.catalog.store.url} does not know that",
@@ -137,7 +137,7 @@ async def _note(env: Stores, log: Manifest) -> None:
             raise Conflict(f"the options of log {log.name!r} changed while they were being noted")
     # The last but one stays, so that a listing that misses the newest note does not find none.
     if outdated := sorted(one.key for one in listed if one.number < number)[:-1]:
-        await env.places.objects("").delete(outdated)
+        await env.adapters.objects("").delete(outdated)
 
 
 class PendingNotes:

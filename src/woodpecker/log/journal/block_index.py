@@ -30,7 +30,7 @@ class BlockIndex:
     def __len__(self) -> int:
         return len(self._words) // _WORDS
 
-    def append(self, header: BlockHeader, place: RecordAddress) -> None:
+    def append(self, header: BlockHeader, address: RecordAddress) -> None:
         """Add the next block.
 
         Indexed times never decrease, even if an empty block has an older one.
@@ -41,18 +41,18 @@ class BlockIndex:
             time = words[-1]
         flags = _FACTS if header.has_facts else 0
         words.extend(
-            (_word(place), header.size_bytes << _SIZE_SHIFT | flags, header.base_seq, time)
+            (_word(address), header.size_bytes << _SIZE_SHIFT | flags, header.base_seq, time)
         )
 
-    def move(self, number: int, place: RecordAddress) -> None:
+    def move(self, number: int, address: RecordAddress) -> None:
         """Record a block's new location."""
-        self._words[number * _WORDS] = _word(place)
+        self._words[number * _WORDS] = _word(address)
 
     def truncate(self, count: int) -> None:
         """Keep the first ``count`` blocks."""
         del self._words[count * _WORDS :]
 
-    def place(self, number: int) -> RecordAddress:
+    def address(self, number: int) -> RecordAddress:
         """Where the record of a block lies."""
         word = self._words[number * _WORDS]
         return word >> _OFFSET_BITS, (word & _OFFSET_MASK) * ALIGN_BYTES
@@ -107,6 +107,6 @@ class BlockIndex:
         return number if end <= lac_seq + 1 else number - 1
 
 
-def _word(place: RecordAddress) -> int:
-    file, offset = place
+def _word(address: RecordAddress) -> int:
+    file, offset = address
     return file << _OFFSET_BITS | offset // ALIGN_BYTES

@@ -75,26 +75,26 @@ class Buffers:
 
     def for_block(self, size_bytes: int) -> memoryview:
         """Return a view for a block of exactly this size, with room for its record header before it."""
-        place = self.take(RECORD_BYTES + size_bytes)
-        return memoryview(place)[RECORD_BYTES : RECORD_BYTES + size_bytes]
+        buffer = self.take(RECORD_BYTES + size_bytes)
+        return memoryview(buffer)[RECORD_BYTES : RECORD_BYTES + size_bytes]
 
     def owns(self, block: memoryview) -> bool:
         """Whether it came from ``for_block`` of this pool."""
         return isinstance(block.obj, PooledBuffer) and block.obj.pool is self
 
     def _new(self, size_bytes: int) -> PooledBuffer:
-        place = PooledBuffer(-1, size_bytes)
-        place.pool = self
-        return place
+        buffer = PooledBuffer(-1, size_bytes)
+        buffer.pool = self
+        return buffer
 
     def _make(self, pool: deque[PooledBuffer], size: int) -> PooledBuffer:
         if self._bytes + size > self._keep_bytes:
             self._forget_oldest()
-        place = self._new(size)
+        buffer = self._new(size)
         if self._bytes + size <= self._keep_bytes:
-            pool.append(place)
+            pool.append(buffer)
             self._bytes += size
-        return place
+        return buffer
 
     def _forget_oldest(self) -> None:
         """Stop tracking the older half of the buffers. Unused ones are freed at once."""

@@ -105,16 +105,16 @@ class Copies:
         """Every copy; nothing may be added or dropped meanwhile."""
         return (copy for log in self.logs.values() for copy in log.copies.values())
 
-    def stored(self, copy: Copy, header: BlockHeader, place: RecordAddress) -> None:
+    def stored(self, copy: Copy, header: BlockHeader, address: RecordAddress) -> None:
         """Record that a copy's next block is in the journal."""
         size = header.size_bytes
         if not copy.size_bytes:
             self.unsealed_segments += 1
-        copy.index.append(header, place)
+        copy.index.append(header, address)
         copy.size_bytes += size
         self.unsealed_bytes += size
         self.written[copy.log] = None
-        self._use(copy, place[0], record_bytes(size))
+        self._use(copy, address[0], record_bytes(size))
 
     def adopt(self, copy: Copy, index: BlockIndex) -> None:
         """Give an empty copy the blocks that were found for it in the journal."""
@@ -128,12 +128,12 @@ class Copies:
             self.unsealed_segments += 1
             self.unsealed_bytes += copy.size_bytes
 
-    def moved(self, copy: Copy, number: int, place: RecordAddress) -> None:
+    def moved(self, copy: Copy, number: int, address: RecordAddress) -> None:
         """Record that a block was rewritten at a new location."""
         size = record_bytes(copy.index.size(number))
         old = copy.index.file(number)
-        copy.index.move(number, place)
-        self._use(copy, place[0], size)
+        copy.index.move(number, address)
+        self._use(copy, address[0], size)
         self._unuse(copy, old, size)
 
     def raise_floor(self, log: HeldLog, floor: int) -> list[Copy]:

@@ -197,9 +197,9 @@ class DirectoryJournalFile:
     async def read(self, offset: int, size_bytes: int) -> memoryview:
         if self._file.fd < 0:
             raise OSError(errno.EBADF, f"journal file {self.number} is closed")
-        place = memoryview(self._buffers.take(size_bytes))[:size_bytes]
-        count = await self._run(lambda: self._file.read(place, offset))
-        return place[:count]
+        buffer = memoryview(self._buffers.take(size_bytes))[:size_bytes]
+        count = await self._run(lambda: self._file.read(buffer, offset))
+        return buffer[:count]
 
     async def sync(self) -> None:
         await self._run(lambda: sync_file(self._file.fd, data_only=True))

@@ -98,16 +98,16 @@ class WriteGroup:
             self._head = view, at
         return view, at, self.records_at + self.size_bytes + at - self._from
 
-    def in_place(self, place: PooledBuffer, payload_bytes: int) -> tuple[memoryview, int, int]:
-        """Add a block that is in ``place``, after room for its record header.
+    def in_place(self, buffer: PooledBuffer, payload_bytes: int) -> tuple[memoryview, int, int]:
+        """Add a block that is in ``buffer``, after room for its record header.
 
         Returns as ``small``.
         """
         self._close()
         size = RECORD_BYTES + payload_bytes
         whole = padded(size)
-        place[size:whole] = _ZEROS[: whole - size]
-        view = memoryview(place)
+        buffer[size:whole] = _ZEROS[: whole - size]
+        view = memoryview(buffer)
         if self._head is None:
             self._head = view, 0
         offset = self.records_at + self.size_bytes

@@ -129,9 +129,9 @@ class Journal:
         size = len(payload)
         in_place = size >= LARGE_BYTES
         if in_place and not is_placed:
-            place = self._buffers.for_block(size)
-            place[:] = payload
-            payload = place
+            buffer = self._buffers.for_block(size)
+            buffer[:] = payload
+            payload = buffer
         group = self._group(size, in_place=in_place)
         if in_place:
             view, at, offset = group.in_place(payload.obj, size)  # type: ignore[arg-type]

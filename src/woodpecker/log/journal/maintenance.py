@@ -31,10 +31,10 @@ from woodpecker.log.rules.keeping import (
     ABSENT_MS,
     SEAL_STEP_MS,
     closed_here,
+    ensemble_index,
     first_closed,
     floor_of,
     may_close,
-    place_of,
     seal_delay_ms,
 )
 from woodpecker.log.rules.manifest import End, Manifest, Segment
@@ -384,15 +384,15 @@ class NodeMaintenance:
         Returns whether there is such a segment with this node in its ensemble.
         """
         name, segment = manifest.name, first_closed(manifest)
-        place = None if segment is None else place_of(self._holder.identity, segment)
-        if segment is None or place is None:
+        index = None if segment is None else ensemble_index(self._holder.identity, segment)
+        if segment is None or index is None:
             self._closed.pop(name, None)
             return False
         now_ms = self._now_ms()
-        due_ms = self._since(self._closed, name, segment) + seal_delay_ms(place, segment)
+        due_ms = self._since(self._closed, name, segment) + seal_delay_ms(index, segment)
         # A node with queued jobs does not stand in for other replicas, which are probably just as
         # busy.
-        if place and self._jobs:
+        if index and self._jobs:
             due_ms = max(due_ms, now_ms + SEAL_STEP_MS)
         if now_ms < due_ms:
             self._due.put(name, due_ms)
@@ -417,8 +417,8 @@ class NodeMaintenance:
     def _close_if_overdue(self, manifest: Manifest) -> None:
         """Close an OPEN segment that its writer, or a successor, has failed to close."""
         name, segment = manifest.name, manifest.open_segment
-        place = None if segment is None else place_of(self._holder.identity, segment)
-        if segment is None or place is None or manifest.awaits_journals:
+        index = None if segment is None else ensemble_index(self._holder.identity, segment)
+        if segment is None or index is None or manifest.awaits_journals:
             self._opened.pop(name, None)
             return
         is_replaced = manifest.epoch != segment.epoch
@@ -427,14 +427,14 @@ class NodeMaintenance:
             return
         seen_ms = self._now_ms() - self._since(self._opened, name, segment, manifest.epoch)
         if is_replaced:
-            wait_ms = ABSENT_MS + place * SEAL_STEP_MS - seen_ms
+            wait_ms = ABSENT_MS + index * SEAL_STEP_MS - seen_ms
         else:
             # The wall clock outlasts a restart of this node, but the writer's may be wrong.
             age_ms = max(
                 seen_ms, silent_writers.age_ms(manifest, self._env.runtime.now_us() // 1000)
             )
             wait_ms = silent_writers.close_in_ms(
-                manifest, place, age_ms=age_ms, idle_ms=held.idle_ms
+                manifest, index, age_ms=age_ms, idle_ms=held.idle_ms
             )
         if wait_ms > 0:
             self._due.put(name, self._now_ms() + max(1.0, wait_ms))

@@ -52,7 +52,7 @@ class ObjectProxy:
     async def _read(
         self, storage: str, key: str, start: int, length: int | None
     ) -> tuple[int | None, Buffer]:
-        objects = self._env.places.objects(storage)
+        objects = self._env.adapters.objects(storage)
         wanted = MAX_OBJECT_BYTES if length is None else min(length, MAX_OBJECT_BYTES)
         if start < 0 or wanted == 0:
             info = await objects.head(key)

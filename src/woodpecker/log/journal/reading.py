@@ -238,10 +238,10 @@ class Reading:
         index = copy.index
         if copy.is_dropped:
             raise _Moved
-        number, start = index.place(numbers[0])
+        number, start = index.address(numbers[0])
         start -= start % UNIT_BYTES
-        ends = [index.place(n)[1] + RECORD_BYTES + index.size(n) for n in numbers]
-        offsets = [index.place(n)[1] + RECORD_BYTES - start for n in numbers]
+        ends = [index.address(n)[1] + RECORD_BYTES + index.size(n) for n in numbers]
+        offsets = [index.address(n)[1] + RECORD_BYTES - start for n in numbers]
         sizes = [index.size(n) for n in numbers]
         file = self._files.get(number)
         if file is None:
@@ -375,12 +375,14 @@ def _first_run(copy: Copy, numbers: Sequence[int]) -> list[int]:
     run: list[int] = []
     file, start, end = 0, 0, 0
     for number in numbers:
-        place = copy.index.place(number)
-        after = place[1] + RECORD_BYTES + copy.index.size(number)
+        address = copy.index.address(number)
+        after = address[1] + RECORD_BYTES + copy.index.size(number)
         if not run:
-            file, start = place
+            file, start = address
         elif not (
-            file == place[0] and end <= place[1] <= end + _GAP_BYTES and after - start <= _RUN_BYTES
+            file == address[0]
+            and end <= address[1] <= end + _GAP_BYTES
+            and after - start <= _RUN_BYTES
         ):
             break
         run.append(number)

@@ -142,20 +142,20 @@ class _Draft:
         )
         return self._why
 
-    def _take_block(self, block: BlockHeader, place: RecordAddress) -> None:
+    def _take_block(self, block: BlockHeader, address: RecordAddress) -> None:
         self._lac_seq = max(self._lac_seq, block.lac)
         if block.number < len(self.index):
-            self.index.move(block.number, place)
+            self.index.move(block.number, address)
             return
-        self._ahead[block.number] = block, place
+        self._ahead[block.number] = block, address
         while (following := self._ahead.pop(len(self.index), None)) is not None:
             self._add(*following)
 
-    def _add(self, block: BlockHeader, place: RecordAddress) -> None:
+    def _add(self, block: BlockHeader, address: RecordAddress) -> None:
         if self._tip is not None and block.prev_digest != self._tip.digest:
             self._why = f"block {block.number} does not follow the one before"
             return
-        self.index.append(block, place)
+        self.index.append(block, address)
         self._tip = Tip(number=block.number, end_seq=block.end_seq, digest=block.digest)
 
     def _take_fence(self, found: Found) -> None:

@@ -15,7 +15,7 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.log.environment import Environment
 from woodpecker.log.journal.base import Holder, held_copy
 from woodpecker.log.rules import silent_writers as rules
-from woodpecker.log.rules.keeping import place_of
+from woodpecker.log.rules.keeping import ensemble_index
 from woodpecker.log.rules.manifest import Manifest
 from woodpecker.log.segments.base import ConfirmsBlocks, SegmentRef
 from woodpecker.observability.names import Counter
@@ -58,7 +58,7 @@ class SilenceWatch:
         """Take the log's open segment from a manifest that has just been read."""
         name, segment = manifest.name, manifest.open_segment
         known = self._open.get(name)
-        if segment is None or place_of(self._holder.identity, segment) is None:
+        if segment is None or ensemble_index(self._holder.identity, segment) is None:
             self._open.pop(name, None)
             self._unsettled.pop(name, None)
         elif known is None or (known.log_id, known.open_segment) != (manifest.log_id, segment):

@@ -249,9 +249,9 @@ class JournalUpkeep:
             if not copy.is_dropped
         ]
         await self._synced()
-        for copy, block, place in put:  # reads now use the new locations
+        for copy, block, address in put:  # reads now use the new locations
             if not copy.is_dropped and copy.index.file(block) == number:
-                self._copies.moved(copy, block, place)
+                self._copies.moved(copy, block, address)
         return True
 
     def _is_worth_moving(self, number: int) -> bool:

@@ -348,13 +348,13 @@ class Writing:
         done: Callable[[Exception | None], None],
     ) -> None:
         assert decision.state is not None
-        place = self._journal.put_block(
+        address = self._journal.put_block(
             kind, payload, done, is_placed=self._buffers.owns(payload),
             era=self._eras[copy.state.incarnation], log_id=header.log_id,
             segment_id=header.segment_id, epoch=header.epoch, block=header.number,
         )  # fmt: skip
         copy.state = decision.state
-        self._copies.stored(copy, header, place)
+        self._copies.stored(copy, header, address)
         self._cache.put(copy, header.number, payload)
 
     def _put(

@@ -22,7 +22,7 @@ from woodpecker.log.rules.reading import (
     Fit,
     ReaderPosition,
     Spot,
-    check_place,
+    check_position,
     enter,
     fit,
     is_finished,
@@ -74,7 +74,7 @@ class Walk:
         self._wait = TailWait(env, name, log_id, max_pause_ms)
         self._range = Range(start=0, end_seq=None, end_us=None)
         self._start_us = 0  # entries before this time are skipped
-        self._place = ReaderPosition(seq=0)
+        self._position = ReaderPosition(seq=0)
         self._is_done = False
         self._opened: tuple[Segment, BlockSource] | None = None
         self._reading: Segment | None = None  # in this pass over the manifest
@@ -116,7 +116,7 @@ class Walk:
             self._env, self._name, self._log_id,
             start=self._start, end=self._end, follow=self._follow,
         )  # fmt: skip
-        self._place = ReaderPosition(seq=self._range.start)
+        self._position = ReaderPosition(seq=self._range.start)
         self._start_us = self._range.start_us
         end_seq = self._range.end_seq
         self._is_done = end_seq is not None and self._range.start >= end_seq
@@ -135,12 +135,12 @@ class Walk:
             self._lost = 0
         self._version = version
         await self._wait.looked(version)
-        check_place(self._place, manifest)
+        check_position(self._position, manifest)
         return manifest
 
     async def _back_off(self, error: Unavailable) -> None:
         """Pause after a failure, or give up. The reason depends on where the reader was."""
-        segment, seq = self._reading, self._place.seq
+        segment, seq = self._reading, self._position.seq
         if segment is None or segment.sealed is not None or segment.kind is Kind.OBJECT:
             self._stall.failed(seq, f"its store fails: {error}", is_outage=True)
         elif segment.kind is Kind.QUORUM:
@@ -151,20 +151,20 @@ class Walk:
 
     async def _through(self, manifest: Manifest) -> AsyncIterator[Batch]:
         """Yield batches from the current position until the manifest must be read again."""
-        segments = self._env.segments(manifest, from_seq=self._place.seq)
+        segments = self._env.segments(manifest, from_seq=self._position.seq)
         async with closing(segments):
             async for segment in segments:
-                place = enter(self._place, segment, manifest)
-                if place is None:
+                position = enter(self._position, segment, manifest)
+                if position is None:
                     continue
-                self._place, self._reading = place, segment
+                self._position, self._reading = position, segment
                 async with closing(self._segment(manifest, segment)) as batches:
                     async for batch in batches:
                         yield batch
                 self._reading = None
                 if self._is_done or segment.end is None:
                     return
-        self._is_done = is_finished(self._place, manifest)
+        self._is_done = is_finished(self._position, manifest)
         if not self._is_done:
             await self._wait_for(None)
 
@@ -183,7 +183,7 @@ class Walk:
             if segment.end is None:
                 if await self._wait_for(source):
                     return
-            elif is_read_through(self._place, segment):
+            elif is_read_through(self._position, segment):
                 return
             else:
                 raise NotFound(
@@ -195,13 +195,13 @@ class Walk:
         for back in (0, 1):
             # If the chain breaks, retry from one seq earlier. A known block must be there, and the
             # wanted one follows it.
-            seq = max(segment.base_seq, self._place.seq - back)
+            seq = max(segment.base_seq, self._position.seq - back)
             fits = Fit.SKIP
             async with closing(source.blocks(seq)) as blocks:
                 async for block in blocks:
                     header = block.header
                     fits = fit(
-                        self._place,
+                        self._position,
                         base_seq=header.base_seq,
                         count=header.count,
                         prev_digest=header.prev_digest,
@@ -217,10 +217,10 @@ class Walk:
 
     def _take(self, block: Block, segment: Segment) -> Batch | None:
         """Advance past ``block`` and return the part of it that is in the range, if any."""
-        header, place = block.header, self._place
+        header, position = block.header, self._position
         if header.number == 0 and header.prev_digest.hex() != segment.prev_digest:
             raise self._broken(segment)
-        begin, end = place.seq - header.base_seq, block.count
+        begin, end = position.seq - header.base_seq, block.count
         if self._start_us:
             begin = max(begin, block.index_at(self._start_us))
             # Timestamps never decrease, so the filter can be dropped after the first match.
@@ -232,7 +232,7 @@ class Walk:
         if end_us is not None and block.count and block.last_timestamp_us >= end_us:
             end = min(end, block.index_at(end_us))
             self._is_done = True
-        self._place = ReaderPosition(
+        self._position = ReaderPosition(
             seq=header.end_seq, digest=header.digest, segment_id=segment.id
         )
         self._retries.success()
@@ -249,10 +249,10 @@ class Walk:
 
     async def _wait_for(self, source: BlockSource | None) -> bool:
         """Wait at the tail. Returns: whether the manifest must be read again."""
-        self._waiting.check(self._place.seq)
-        self._stall.failed(self._place.seq, UNSEEN, is_outage=False)
+        self._waiting.check(self._position.seq)
+        self._stall.failed(self._position.seq, UNSEEN, is_outage=False)
         self._retries.success()
-        return await self._wait.wait(source, self._place.seq)
+        return await self._wait.wait(source, self._position.seq)
 
     async def _handle_missing_blocks(self, manifest: Manifest, error: NotFound) -> None:
         """Handle missing blocks, which usually mean that the manifest has changed or soon will.
@@ -265,7 +265,7 @@ class Walk:
         if self._lost == 1:
             return  # probably sealed or trimmed meanwhile, so reload the manifest at once
         is_open = manifest.open_segment is not None
-        if is_open and manifest.segments[-1].id == self._place.segment_id:
+        if is_open and manifest.segments[-1].id == self._position.segment_id:
             await self._wait_for(None)  # a take-over is in progress or was interrupted
         elif self._lost > MAX_LOST:
             await current_manifest(self._env, manifest)  # raises if the metadata is old
@@ -294,6 +294,6 @@ class Walk:
     def _broken(self, segment: Segment) -> WoodpeckerError:
         return Corrupt(
             f"log {self._name!r}: segment {segment.id} does not continue what was read up to seq "
-            f"{self._place.seq}",
+            f"{self._position.seq}",
             where=f"{self._name} segment {segment.id}",
         )

@@ -17,7 +17,7 @@ from woodpecker.log.replicas import snapshot_leftovers
 from woodpecker.log.replicas.snapshot_checks import ADVICE, SnapshotId, read_parts
 from woodpecker.log.replicas.snapshots import SnapshotFile, upload
 from woodpecker.log.rules import channel_snapshots, snapshots
-from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, Place
+from woodpecker.log.rules.channel_snapshots import Head, Listing, Owner, SnapshotPosition
 from woodpecker.log.rules.service_logs import check_free
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
@@ -141,11 +141,16 @@ class SnapshotLog:
             file.seek(0)
 
     async def upload(
-        self, owner: Owner, number: int, file: SnapshotFile, places: tuple[Place, ...], count: int
+        self,
+        owner: Owner,
+        number: int,
+        file: SnapshotFile,
+        positions: tuple[SnapshotPosition, ...],
+        count: int,
     ) -> Head:
         """Store a snapshot of ``count`` messages, without listing it."""
         snapshot = await upload(self.env, self.name, self._log_id, owner.name, number, file)
-        head = Head(owner=owner, snapshot=snapshot, places=places, messages=count)
+        head = Head(owner=owner, snapshot=snapshot, places=positions, messages=count)
         try:
             await self._objects.put(
                 channel_snapshots.head_name(owner.name, snapshot),

@@ -127,7 +127,7 @@ async def _stored_parts(env: Environment, manifest: Manifest) -> dict[str, Objec
             return {
                 info.key.removeprefix(root): info
                 for storage in manifest.storages
-                async for page in env.places.objects(storage).list(root + snapshots.OBJECT_PREFIX)
+                async for page in env.adapters.objects(storage).list(root + snapshots.OBJECT_PREFIX)
                 for info in page
             }
     return None

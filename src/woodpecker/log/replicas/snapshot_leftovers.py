@@ -38,7 +38,9 @@ async def remove_abandoned(
     """Like ``remove_listed``, for the objects with a prefix in all of a log's storages."""
     active, root = 0, keys.objects_prefix(manifest.log_id)
     for storage, url in enumerate(manifest.storages):
-        found = [one async for page in env.places.objects(url).list(root + prefix) for one in page]
+        found = [
+            one async for page in env.adapters.objects(url).list(root + prefix) for one in page
+        ]
         active += await remove_listed(env, manifest, storage, found, idle_ms)
     return active
 
@@ -62,7 +64,7 @@ async def remove_listed(
     infos = {one.key.removeprefix(root): one for one in found}
     uploads, active = snapshots.unfinished({name: one.size for name, one in infos.items()}), 0
     # By its own clock, a machine that is ahead would fence every running upload.
-    now_ms = await env.places.objects(manifest.storages[storage]).clock_ms() if uploads else None
+    now_ms = await env.adapters.objects(manifest.storages[storage]).clock_ms() if uploads else None
     for one in uploads:
         if now_ms is None or now_ms - max(infos[x].modified_ms for x in one.parts) < idle_ms:
             active += 1

@@ -66,8 +66,8 @@ class Dispatcher:
         """Return a buffer for a payload. Raises: Corrupt: this message must not have one."""
         if not isinstance(message, _WITH_PAYLOAD):
             raise Corrupt(f"a {type(message).__name__} with a payload", where="wire")
-        place = self._handler.allocate(size_bytes)
-        return memoryview(bytearray(size_bytes)) if place is None else place
+        buffer = self._handler.allocate(size_bytes)
+        return memoryview(bytearray(size_bytes)) if buffer is None else buffer
 
     def take(self, frame: Frame) -> None:
         """Pass one request to the handler. Raises: Corrupt: the message is not a valid request."""

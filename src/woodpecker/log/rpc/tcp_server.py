@@ -72,11 +72,11 @@ class TcpServer:
             infos = await loop.getaddrinfo(
                 host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
             )
-            family, kind, protocol, _, place = infos[0]
+            family, kind, protocol, _, address = infos[0]
             self._listener = socket.socket(family, kind, protocol)
             self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             self._listener.settimeout(0)
-            self._listener.bind(place)
+            self._listener.bind(address)
         except OSError as error:
             if self._listener is not None:
                 self._listener.close()

@@ -15,7 +15,7 @@ full list, and only after that list is stored. The channel is trimmed no further
 holds the log [L33]. A backup reads the list under its hold and before its cut. So the snapshots
 that it copies are neither ahead of its cut nor behind the channel's start.
 
-[C883] A state needs every tombstone from its place on, except those whose older values were gone
+[C883] A state needs every tombstone from its position on, except those whose older values were gone
 before it was begun. If compaction has removed one that it needs, it cannot be continued.
 
 [C884] A running replica replaces its state only with a snapshot that contains all it has applied,
@@ -39,7 +39,7 @@ NAME_CHARS = 150  # leaves room for the prefixes of a cursor and of a subscripti
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Place:
+class SnapshotPosition:
     """Where a snapshot stands in one partition. It contains all messages below that position.
 
     Attributes:
@@ -58,8 +58,8 @@ class Place:
     tombstones_end: tuple[int, int] = field(default=(0, 0), compare=False)
 
 
-NOTHING = Place(0)
-"""The place in a partition of which a snapshot contains nothing."""
+NOTHING = SnapshotPosition(0)
+"""The position in a partition of which a snapshot contains nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +97,7 @@ class Head:
 
     owner: Owner
     snapshot: StoredSnapshot
-    places: tuple[Place, ...]
+    places: tuple[SnapshotPosition, ...]
     messages: int = 0
 
 
@@ -138,23 +138,27 @@ def next_number(kept: Kept) -> int:
     return kept[0].seq + 1 if kept else 1
 
 
-def covers(places: Sequence[Place], others: Sequence[Place]) -> bool:
-    """Whether ``places`` are at or beyond ``others`` in every partition."""
-    return all(own >= other for own, other in zip_longest(places, others, fillvalue=NOTHING))
+def covers(positions: Sequence[SnapshotPosition], others: Sequence[SnapshotPosition]) -> bool:
+    """Whether ``positions`` are at or beyond ``others`` in every partition."""
+    return all(own >= other for own, other in zip_longest(positions, others, fillvalue=NOTHING))
 
 
-def lacks_tombstone(place: Place, removed_end: tuple[int, int]) -> bool:
+def lacks_tombstone(position: SnapshotPosition, removed_end: tuple[int, int]) -> bool:
     """Whether a state needs a tombstone below the end of those that are removed [C883]."""
-    return max((place.seq, place.index), place.tombstones_end) < removed_end
+    return max((position.seq, position.index), position.tombstones_end) < removed_end
 
 
 def listed(
-    kept: Kept, new: Head, keep: int, invalid: Collection[StoredSnapshot], newest: Sequence[Place]
+    kept: Kept,
+    new: Head,
+    keep: int,
+    invalid: Collection[StoredSnapshot],
+    newest: Sequence[SnapshotPosition],
 ) -> Kept | None:
     """Return the list with a new snapshot and without the invalid ones, or None [C850].
 
     Args:
-        newest: the places of the first snapshot in ``kept`` that is not invalid, if there is one.
+        newest: the positions of the first snapshot in ``kept`` that is not invalid, if there is one.
     """
     if new.snapshot.seq < next_number(kept) or not covers(new.places, newest):
         return None

@@ -49,7 +49,7 @@ def floor_of(manifest: Manifest, log_id: str) -> int:
     return manifest.next_segment_id
 
 
-def place_of(me: Identity, segment: Segment) -> int | None:
+def ensemble_index(me: Identity, segment: Segment) -> int | None:
     """Return this node's index among the replicas of a quorum segment, or None."""
     if segment.kind is not Kind.QUORUM or segment.ensemble is None:
         return None
@@ -67,16 +67,16 @@ def first_closed(manifest: Manifest) -> Segment | None:
 def closed_here(me: Identity, manifest: Manifest) -> Iterator[Segment]:
     """Yield the CLOSED segments of which this node is a replica. Their ends are known."""
     for segment in manifest.segments:
-        if segment.state is State.CLOSED and place_of(me, segment) is not None:
+        if segment.state is State.CLOSED and ensemble_index(me, segment) is not None:
             yield segment
 
 
-def seal_delay_ms(place: int, segment: Segment) -> float:
-    """Return how long the replica at index ``place`` leaves sealing to the earlier replicas.
+def seal_delay_ms(index: int, segment: Segment) -> float:
+    """Return how long the replica at index ``index`` leaves sealing to the earlier replicas.
 
     The time counts from when it learned of the segment's end.
     """
-    return place * (SEAL_STEP_MS + segment.bytes / SEAL_BYTES_PER_MS)
+    return index * (SEAL_STEP_MS + segment.bytes / SEAL_BYTES_PER_MS)
 
 
 def may_close(me: Identity, manifest: Manifest, *, left_ms: float, idle_ms: float) -> bool:
@@ -89,5 +89,5 @@ def may_close(me: Identity, manifest: Manifest, *, left_ms: float, idle_ms: floa
     segment = manifest.open_segment
     if segment is None or manifest.deleting or manifest.is_tombstone:
         return False
-    place = place_of(me, segment)
-    return place is not None and min(left_ms, idle_ms) >= ABSENT_MS + place * SEAL_STEP_MS
+    index = ensemble_index(me, segment)
+    return index is not None and min(left_ms, idle_ms) >= ABSENT_MS + index * SEAL_STEP_MS

@@ -35,7 +35,7 @@ class End:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FilePlace:
+class FileLocation:
     """The location of a ``file`` segment: the ids of its host, boot and buffer directory."""
 
     host: str
@@ -62,7 +62,7 @@ class Ensemble:
     acks: int
 
 
-Place = FilePlace | Ensemble
+SegmentLocation = FileLocation | Ensemble
 """The location that ``SegmentStore.prepare`` chose. The opening CAS records it permanently."""
 
 
@@ -88,7 +88,7 @@ class Segment:
     base_seq: int
     prev_digest: str  # the chain digest its first block links to
     storage: int = 0  # the index in Manifest.storages of its blocks and its sealed object
-    place: FilePlace | None = None  # kind file only
+    place: FileLocation | None = None  # kind file only
     ensemble: Ensemble | None = None  # kind quorum only
     end: End | None = None
     sealed: Sealed | None = None
@@ -115,11 +115,11 @@ class Segment:
         return block_bytes + (0 if self.sealed is None else self.sealed.size)
 
 
-def placed(segment: Segment, place: Place | None) -> Segment:
-    """The segment with the place that was prepared for it."""
-    if isinstance(place, Ensemble):
-        return replace(segment, ensemble=place)
-    return replace(segment, place=place)
+def placed(segment: Segment, location: SegmentLocation | None) -> Segment:
+    """The segment with the location that was prepared for it."""
+    if isinstance(location, Ensemble):
+        return replace(segment, ensemble=location)
+    return replace(segment, place=location)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -113,8 +113,8 @@ def started(
 def _lost(state: DiskState, boot_seen: int, scars: Sequence[Scar], end: Closing) -> str:
     fresh = sorted(set(scars) - set(state.scars))
     if fresh:
-        places = ", ".join(f"file {file} at {offset}" for file, offset in fresh[:3])
-        return f"records of the journal are missing or damaged ({places})"
+        locations = ", ".join(f"file {file} at {offset}" for file, offset in fresh[:3])
+        return f"records of the journal are missing or damaged ({locations})"
     if end == NO_JOURNAL:
         return "the journal is gone"
     if state.closed is not None and state.closed != end:

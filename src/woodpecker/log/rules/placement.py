@@ -33,7 +33,7 @@ SOFT_HARD = ("soft", "hard")
 LEAST_MEMBERS = 2
 SEGMENT_COST_BYTES = 1 << 20  # an idle segment is work as well: it must be sealed one day
 # How many zones or groups are combined if one is not enough, which gives at most 70 combinations.
-SEARCHED_PLACES = 8
+SEARCHED_LOCATIONS = 8
 SCALE_BYTES = 256 << 20  # differences far below this do not matter
 
 
@@ -100,13 +100,13 @@ class Rule:
     @property
     def text(self) -> str:
         """A description of the rule for messages."""
-        places = [
+        locations = [
             f"{what} {', '.join(sorted(names))}"
             for what, names in (("zones", self.zones), ("groups", self.groups))
             if names
         ]
         hardness = "hard" if self.is_hard else "soft"
-        return " of ".join([f"placement {self.strategy}, affinity {hardness}", *places])
+        return " of ".join([f"placement {self.strategy}, affinity {hardness}", *locations])
 
 
 def rule_of(options: Options) -> Rule:
@@ -284,7 +284,7 @@ def _of_one(
         yield pool
         return
     counts = Counter(getattr(c, what) for c in pool)  # in order of rank
-    fullest = [name for name, _ in counts.most_common(SEARCHED_PLACES)]
+    fullest = [name for name, _ in counts.most_common(SEARCHED_LOCATIONS)]
     names = list(counts) if level.few == 1 else fullest
     for taken in combinations(names, level.few):
         part = [c for c in pool if getattr(c, what) in taken]
@@ -381,12 +381,12 @@ def _refusal(candidates: Sequence[Candidate], rule: Rule) -> str:
     wrong = [f"{c.node} {c.why}".rstrip() for c in candidates if c.standing is NodeFitness.OUT]
     text = f"fewer than {LEAST_MEMBERS} LogStore nodes can be used"
     if len(usable) >= LEAST_MEMBERS:
-        places = ", ".join(
+        locations = ", ".join(
             f"{c.node} (zone {c.zone or '-'}, group {c.group or '-'})"
             for c in sorted(candidates, key=lambda c: c.node)
             if c.standing < NodeFitness.OUT
         )
-        text = f"{rule.text}: fewer than {LEAST_MEMBERS} nodes fit, of {places}"
+        text = f"{rule.text}: fewer than {LEAST_MEMBERS} nodes fit, of {locations}"
     elif usable:
         text += f", only {usable[0]}"
     elif not candidates:

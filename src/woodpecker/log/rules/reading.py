@@ -1,6 +1,6 @@
 """Rules of reading: where a reader is, what comes next there, and when it is at an end.
 
-A reader's place is (seq, digest of the last block it took, the segment of that block). Segments and
+A reader's position is (seq, digest of the last block it took, the segment of that block). Segments and
 their sealed forms come and go; whatever is read next must continue the chain from that digest, so a
 reader never skips an entry silently, never shows another history, and never goes back.
 
@@ -56,119 +56,123 @@ class Fit(Enum):
 
 
 def fit(
-    place: ReaderPosition, *, base_seq: int, count: int, prev_digest: bytes, digest: bytes
+    position: ReaderPosition, *, base_seq: int, count: int, prev_digest: bytes, digest: bytes
 ) -> Fit:
-    """Judge the block (base_seq, count, digests) that a source yields to a reader at ``place``."""
+    """Judge the block (base_seq, count, digests) that a source yields to a reader at ``position``."""
     end_seq = base_seq + count
-    if place.digest is None:  # nothing taken yet: the start may lie inside this block
-        if end_seq < place.seq or (count and end_seq == place.seq):
+    if position.digest is None:  # nothing taken yet: the start may lie inside this block
+        if end_seq < position.seq or (count and end_seq == position.seq):
             return Fit.SKIP
-        return Fit.TAKE if base_seq <= place.seq else Fit.BREAK
-    if prev_digest == place.digest:
-        return Fit.TAKE if base_seq == place.seq else Fit.BREAK
-    return Fit.SKIP if digest == place.digest or end_seq <= place.seq else Fit.BREAK
+        return Fit.TAKE if base_seq <= position.seq else Fit.BREAK
+    if prev_digest == position.digest:
+        return Fit.TAKE if base_seq == position.seq else Fit.BREAK
+    return Fit.SKIP if digest == position.digest or end_seq <= position.seq else Fit.BREAK
 
 
-def enter(place: ReaderPosition, segment: Segment, manifest: Manifest) -> ReaderPosition | None:
-    """The place from which ``segment`` is read, or None if there is nothing in it for the reader.
+def enter(position: ReaderPosition, segment: Segment, manifest: Manifest) -> ReaderPosition | None:
+    """The position from which ``segment`` is read, or None if there is nothing in it for the reader.
 
     Raises:
         Corrupt: it does not continue what the reader has shown.
     """
-    if _is_behind(place, segment):
+    if _is_behind(position, segment):
         return None
     here = bytes.fromhex(segment.prev_digest)
-    if place.digest is None:
-        if segment.base_seq > place.seq:
-            raise _gap(place, segment)
-        digest = here if segment.base_seq == place.seq else None
-        return ReaderPosition(seq=place.seq, digest=digest, segment_id=segment.id)
-    if segment.id == place.segment_id:
-        return place
-    if segment.base_seq != place.seq:
-        raise _gap(place, segment)
+    if position.digest is None:
+        if segment.base_seq > position.seq:
+            raise _gap(position, segment)
+        digest = here if segment.base_seq == position.seq else None
+        return ReaderPosition(seq=position.seq, digest=digest, segment_id=segment.id)
+    if segment.id == position.segment_id:
+        return position
+    if segment.base_seq != position.seq:
+        raise _gap(position, segment)
     # The reader's segment may be trimmed, along with empty segments between it and this one.
-    is_mine_gone = place.segment_id < manifest.anchor.first_segment
+    is_mine_gone = position.segment_id < manifest.anchor.first_segment
     is_anchored = is_mine_gone and segment.prev_digest == manifest.anchor.digest
-    if here != place.digest and not is_anchored:
+    if here != position.digest and not is_anchored:
         raise Corrupt(
             f"log {manifest.name!r}: segment {segment.id} does not continue what was read up to "
-            f"seq {place.seq}",
+            f"seq {position.seq}",
             where=f"{manifest.name} segment {segment.id}",
         )
-    return ReaderPosition(seq=place.seq, digest=here, segment_id=segment.id)
+    return ReaderPosition(seq=position.seq, digest=here, segment_id=segment.id)
 
 
-def _is_behind(place: ReaderPosition, segment: Segment) -> bool:
+def _is_behind(position: ReaderPosition, segment: Segment) -> bool:
     if segment.end is None:
-        return segment.id < place.segment_id
-    if place.digest is None:
-        return segment.end.seq <= place.seq
-    if segment.id == place.segment_id:
-        return segment.end.digest == place.digest.hex()
-    return segment.id < place.segment_id
+        return segment.id < position.segment_id
+    if position.digest is None:
+        return segment.end.seq <= position.seq
+    if segment.id == position.segment_id:
+        return segment.end.digest == position.digest.hex()
+    return segment.id < position.segment_id
 
 
-def _gap(place: ReaderPosition, segment: Segment) -> Corrupt:
+def _gap(position: ReaderPosition, segment: Segment) -> Corrupt:
     return Corrupt(
-        f"segment {segment.id} begins at seq {segment.base_seq}, a reader is at {place.seq}",
+        f"segment {segment.id} begins at seq {segment.base_seq}, a reader is at {position.seq}",
         where=f"segment {segment.id}",
     )
 
 
-def is_read_through(place: ReaderPosition, segment: Segment) -> bool:
+def is_read_through(position: ReaderPosition, segment: Segment) -> bool:
     """Whether a closed segment was read to its end E.
 
     Raises:
         Corrupt: the reader has read entries past that end.
     """
     end = segment.end
-    if end is None or place.segment_id != segment.id:
+    if end is None or position.segment_id != segment.id:
         return False
-    if place.seq > end.seq:
+    if position.seq > end.seq:
         raise Corrupt(
-            f"segment {segment.id} ends at seq {end.seq}, but entries up to {place.seq} were read",
+            f"segment {segment.id} ends at seq {end.seq}, but entries up to {position.seq} were read",
             where=f"segment {segment.id}",
         )
-    return place.digest is not None and place.digest.hex() == end.digest
+    return position.digest is not None and position.digest.hex() == end.digest
 
 
-def check_place(place: ReaderPosition, manifest: Manifest) -> None:
+def check_position(position: ReaderPosition, manifest: Manifest) -> None:
     """Check a reader's position against the current manifest before it continues.
 
     Raises:
         OutOfRange(earliest=): what comes next was trimmed.
         Corrupt: what was shown is not in the log any more.
     """
-    if place.seq < manifest.trim_point:
+    if position.seq < manifest.trim_point:
         raise OutOfRange(
-            f"log {manifest.name!r}: seq {place.seq} was trimmed; the earliest is "
+            f"log {manifest.name!r}: seq {position.seq} was trimmed; the earliest is "
             f"{manifest.trim_point}",
             earliest=manifest.trim_point,
         )
-    if place.digest is not None and manifest.open_segment is None and place.seq > manifest.next_seq:
+    if (
+        position.digest is not None
+        and manifest.open_segment is None
+        and position.seq > manifest.next_seq
+    ):
         raise Corrupt(
-            f"log {manifest.name!r} ends at seq {manifest.next_seq}, but entries up to {place.seq} "
+            f"log {manifest.name!r} ends at seq {manifest.next_seq}, but entries up to {position.seq} "
             "were read" + (" (a loss was accepted)" if manifest.losses else ""),
             where=manifest.name,
         )
 
 
-def is_finished(place: ReaderPosition, manifest: Manifest) -> bool:
+def is_finished(position: ReaderPosition, manifest: Manifest) -> bool:
     """Whether the log was ended and everything in it read: nothing will ever follow.
 
     Raises:
-        OutOfRange(tail=): it ended below the place the reader waits for.
+        OutOfRange(tail=): it ended below the position the reader waits for.
     """
     if not manifest.ended or manifest.open_segment is not None:
         return False
-    if place.seq > manifest.next_seq:
-        raise beyond_tail(manifest.name, place.seq, manifest.next_seq)
-    return place.seq == manifest.next_seq
+    if position.seq > manifest.next_seq:
+        raise beyond_tail(manifest.name, position.seq, manifest.next_seq)
+    return position.seq == manifest.next_seq
 
 
 def beyond_tail(name: str, seq: int, tail: int) -> OutOfRange:
-    """The error for a place that was not written yet."""
+    """The error for a position that was not written yet."""
     return OutOfRange(
         f"log {name!r}: seq {seq} is beyond the tail {tail}; read with follow=True to wait for it",
         tail=tail,
@@ -208,18 +212,18 @@ Spot = AtSeq | BeforeTail | AtTime | Earliest
 EndSpot = AtSeq | BeforeTail | AtTime
 
 
-def absolute(place: T, now_us: int) -> T | datetime:
+def absolute(position: T, now_us: int) -> T | datetime:
     """Turn a timedelta or a duration such as "1h" into the time that long ago, whatever its sign.
 
     Any other start or end of a range is returned unchanged.
     """
     seconds = None
-    if isinstance(place, timedelta):
-        seconds = abs(place.total_seconds())
-    elif isinstance(place, str):
-        seconds = seconds_in(place.removeprefix("-"))
+    if isinstance(position, timedelta):
+        seconds = abs(position.total_seconds())
+    elif isinstance(position, str):
+        seconds = seconds_in(position.removeprefix("-"))
     if seconds is None:
-        return place
+        return position
     return EPOCH + timedelta(microseconds=max(0, now_us - round(seconds * 1e6)))
 
 

@@ -119,7 +119,7 @@ def age_ms(manifest: Manifest, now_ms: int) -> int:
     return now_ms - max([segment.opened_at_ms, *(one.closed_at_ms for one in before)])
 
 
-def close_in_ms(manifest: Manifest, place: int, *, age_ms: float, idle_ms: float) -> float:
-    """Return how much longer the replica at index ``place`` leaves closing to the writer."""
+def close_in_ms(manifest: Manifest, index: int, *, age_ms: float, idle_ms: float) -> float:
+    """Return how much longer the replica at index ``index`` leaves closing to the writer."""
     late_ms = age_ms - manifest.options.segment_max_age_s * 1000
-    return OVERDUE_MS + place * TURN_MS - min(late_ms, idle_ms)
+    return OVERDUE_MS + index * TURN_MS - min(late_ms, idle_ms)

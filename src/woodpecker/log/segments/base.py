@@ -23,7 +23,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.pace import Pace
 from woodpecker.log.formats.block import Block, BlockHeader, PackedBlock
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
-from woodpecker.log.rules.manifest import End, Manifest, Place, Segment
+from woodpecker.log.rules.manifest import End, Manifest, Segment, SegmentLocation
 from woodpecker.log.rules.register import BlockFacts
 from woodpecker.log.storage.base import ObjectStore
 
@@ -295,10 +295,10 @@ class SegmentStore(Protocol):
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[Place | None, SegmentWriter]:
+    ) -> tuple[SegmentLocation | None, SegmentWriter]:
         """Durably prepare a segment that the next CAS will open.
 
-        ``segment`` has no place yet. The kinds ``file`` and ``quorum`` return one, which the CAS
+        ``segment`` has no location yet. The kinds ``file`` and ``quorum`` return one, which the CAS
         records. The segment's base_seq and prev_digest may still change, because its predecessor
         keeps accepting blocks meanwhile (see ``begin``).
 

@@ -117,9 +117,9 @@ def parse_store_url(url: str, **options: OptionValue) -> StoreSettings:
         raise InvalidRequest(f"query of the {scheme}:// URL names an option twice")
     merged: dict[str, OptionValue] = {**dict(query), **options}
     values = {name: _convert(scheme, name, value) for name, value in merged.items()}
-    place = _place(scheme, parts.netloc, unquote(parts.path))
+    location = _location(scheme, parts.netloc, unquote(parts.path))
     # the table of names above and the conversion below make every keyword a valid field
-    return StoreSettings(scheme=scheme, **place, **values)  # type: ignore[arg-type]
+    return StoreSettings(scheme=scheme, **location, **values)  # type: ignore[arg-type]
 
 
 def nearest(name: str, valid: Iterable[str]) -> str:
@@ -132,10 +132,10 @@ def nearest(name: str, valid: Iterable[str]) -> str:
 
 def without_secrets(url: str) -> str:
     """What can be shown of a text that should be a URL: nothing that stands before '@' or after '?'."""
-    place = url.partition("?")[0]
-    start, at, rest = place.rpartition("@")
+    location = url.partition("?")[0]
+    start, at, rest = location.rpartition("@")
     scheme = re.match(r"[\w+.-]*:/*", start)
-    return (scheme[0] if scheme else "") + rest if at else place
+    return (scheme[0] if scheme else "") + rest if at else location
 
 
 def _scheme(url: str, scheme: str) -> Scheme:
@@ -145,7 +145,7 @@ def _scheme(url: str, scheme: str) -> Scheme:
     return scheme
 
 
-def _place(scheme: Scheme, host: str, path: str) -> dict[str, str]:
+def _location(scheme: Scheme, host: str, path: str) -> dict[str, str]:
     if scheme == "file":
         if host not in ("", "localhost") or not path.startswith("/"):
             raise InvalidRequest(f"file://{host}{path}: use file:///absolute/directory")

@@ -347,7 +347,7 @@ class BackgroundWorker:
             return None
         storage, own_ms = manifest.storages[0], self._env.runtime.now_us() // 1000
         if storage not in self._clocks:
-            store_ms = await self._env.places.objects(storage).clock_ms()
+            store_ms = await self._env.adapters.objects(storage).clock_ms()
             own_ms = self._env.runtime.now_us() // 1000
             self._clocks[storage] = None if store_ms is None else store_ms - own_ms
         difference = self._clocks[storage]

@@ -68,7 +68,7 @@ async def collect_log(
 
 
 async def _collect_objects(env: Environment, manifest: Manifest, storage: int) -> int:
-    objects, count = env.places.objects(manifest.storages[storage]), 0
+    objects, count = env.adapters.objects(manifest.storages[storage]), 0
     of_snapshots, parts = keys.objects_prefix(manifest.log_id) + OBJECT_PREFIX, list[ObjectInfo]()
     async for batch in _batches(_pages(objects, manifest)):
         parts += [info for info in batch if info.key.startswith(of_snapshots)]
@@ -178,7 +178,7 @@ async def _collect_files(env: Environment, listed: Manifest, storage: str) -> in
 def file_store(env: Environment, storage: str) -> SegmentStore | None:
     """The buffer directory of this machine for that storage, if there is one."""
     try:
-        return env.places.segments(Kind.FILE, storage)
+        return env.adapters.segments(Kind.FILE, storage)
     except InvalidRequest:
         return None
 

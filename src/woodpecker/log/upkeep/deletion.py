@@ -153,7 +153,7 @@ async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
     name, log_id = manifest.name, manifest.log_id
     if manifest.deleting and env.has_rights and not force:
         # Old metadata may show a deletion that has since fenced the writer and removed the data.
-        force = await env.places.objects("").head(notes.plain(log_id, notes.DELETED)) is not None
+        force = await env.adapters.objects("").head(notes.plain(log_id, notes.DELETED)) is not None
     for attempt in range(1, TAKE_OVER_TRIES + 1):
         try:
             taken, owner = await raise_epoch(env, name, log_id=log_id, to_delete=True)
@@ -209,7 +209,7 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
     is_due = await _is_due(env, grave)
     if not is_due:
         await try_note(env, notes.plain(grave.log_id, notes.DELETED), None)
-    await env.places.objects("").delete([notes.name_prefix(name) + grave.log_id])
+    await env.adapters.objects("").delete([notes.name_prefix(name) + grave.log_id])
     count = 0
     for storage in grave.storages:
         count += await _delete_objects(env, grave.log_id, storage, keep_fence=not is_due)
@@ -224,7 +224,7 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
 
 
 async def _delete_objects(env: Environment, log_id: str, storage: str, *, keep_fence: bool) -> int:
-    objects = env.places.objects(storage)
+    objects = env.adapters.objects(storage)
     count = 0
     async for page in objects.list(keys.log_prefix(log_id)):
         doomed = []
@@ -259,7 +259,7 @@ async def _drop_files(env: Environment, log_id: str, storage: str) -> int:
 async def _is_due(env: Environment, grave: Grave) -> bool:
     """Whether 30 days have passed, by our clock and the store's, which must agree."""
     own_ms = env.runtime.now_us() // 1000
-    store_ms = await env.places.objects(grave.storages[0]).clock_ms()
+    store_ms = await env.adapters.objects(grave.storages[0]).clock_ms()
     if store_ms is None or not clocks_agree(store_ms, own_ms):
         return False
     return min(own_ms, store_ms) - grave.deleted_at_ms >= GRAVE_MS

@@ -11,7 +11,7 @@ from woodpecker.base.runtime.file_pool import run_limited
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.log.disk.headroom import measure_store, set_aside
 from woodpecker.log.rules.disk_space import DiskSpace
-from woodpecker.log.stores import Places
+from woodpecker.log.stores import Adapters
 
 
 class Disks(Protocol):
@@ -30,8 +30,8 @@ class Disks(Protocol):
 class LocalDisks:
     """The disks of this machine."""
 
-    def __init__(self, places: Places) -> None:
-        self._places = places
+    def __init__(self, adapters: Adapters) -> None:
+        self._adapters = adapters
 
     def name_of(self, storage: str) -> str:
         path = self._path_in(storage)
@@ -52,7 +52,7 @@ class LocalDisks:
 
     def _path_in(self, storage: str) -> Path | None:
         try:
-            return self._places.objects(storage).local_path("copy")
+            return self._adapters.objects(storage).local_path("copy")
         except WoodpeckerError:
             # Whoever uses this storage gets the same error.
             return None

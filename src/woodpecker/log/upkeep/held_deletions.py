@@ -35,7 +35,7 @@ async def leave_for_holders(env: Environment, name: str, log_id: str) -> None:
         # LogStore nodes drop their blocks as soon as they see the tombstone.
         if any(one.kind is Kind.QUORUM and one.sealed is None for one in manifest.segments):
             manifest = await _sealed(env, manifest)
-        objects = env.places.objects(manifest.storages[0])
+        objects = env.adapters.objects(manifest.storages[0])
         with suppress(AlreadyExists):
             await objects.create(keys.last_manifest(log_id), records.encode_manifest(manifest))
     except WoodpeckerError as error:
@@ -62,7 +62,7 @@ def seeing_deleted(env: Environment) -> Environment:
 class _HoldersCatalog(Catalog):
     def __init__(self, env: Environment) -> None:
         super().__init__(env.catalog.store, env.runtime, read_only=True)
-        self._places = env.places
+        self._adapters = env.adapters
 
     async def look(self, name: str, *, log_id: str | None = None) -> tuple[Manifest, str | None]:
         try:
@@ -80,6 +80,6 @@ class _HoldersCatalog(Catalog):
             if grave.log_id == log_id:
                 key = keys.last_manifest(grave.log_id)
                 with suppress(NotFound):
-                    data, _ = await self._places.objects(grave.storages[0]).get(key)
+                    data, _ = await self._adapters.objects(grave.storages[0]).get(key)
                     return records.decode_manifest(data, where=key)
         return None

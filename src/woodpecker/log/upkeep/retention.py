@@ -216,7 +216,7 @@ async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None
         await delete_segments(env, manifest, doomed)
         is_noted = is_noted or await try_note(env, notes.anchor(after), after)
         if is_noted and manifest.anchor.first_segment:
-            await env.places.objects("").delete([notes.anchor(manifest)])
+            await env.adapters.objects("").delete([notes.anchor(manifest)])
         count += len(doomed)
 
 
@@ -233,7 +233,7 @@ async def delete_segments(
         if not segment.is_rewritten:
             await _drop_blocks(env, manifest, segment)
     for storage, sealed_keys in by_storage.items():
-        await env.places.objects(manifest.storages[storage]).delete(sealed_keys)
+        await env.adapters.objects(manifest.storages[storage]).delete(sealed_keys)
         env.observer.count(Counter.GC_DELETED, len(sealed_keys))
 
 

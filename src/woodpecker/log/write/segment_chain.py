@@ -325,17 +325,17 @@ class SegmentChain:
             storage=manifest.storage,
             opened_at_ms=self._env.runtime.now_us() // 1000,
         )
-        place, writer = await self._env.store_of(manifest, segment).prepare(
+        location, writer = await self._env.store_of(manifest, segment).prepare(
             self.owner.log_id,
             segment,
             read_manifest=self._read,
             timeout_ms=manifest.options.append_timeout_ms,
         )
-        self._ahead = (placed(segment, place), writer)
+        self._ahead = (placed(segment, location), writer)
 
     def _next_kind(self, manifest: Manifest) -> Kind:
         storage = manifest.storages[manifest.storage]
-        return self._env.places.next_kind(manifest.options.mode, storage)
+        return self._env.adapters.next_kind(manifest.options.mode, storage)
 
     def _is_ahead_good(self, manifest: Manifest) -> bool:
         """Whether the prepared segment still matches the log's manifest and options."""

@@ -45,7 +45,7 @@ class View:
         has_service: False if the console shows a store without a service.
         registry: this process's metrics, or None.
         gate: returns the access policy. It is called for every check.
-        places: the settings ``store``, ``metadata`` and ``buffer``, for commands on the same store.
+        locations: the settings ``store``, ``metadata`` and ``buffer``, for commands on the same store.
         access: the credentials for reaching the store's nodes.
         may_change: whether the console may make changes.
         hosts: the host names under which the console may be opened, besides localhost.
@@ -59,7 +59,7 @@ class View:
     has_service: bool
     registry: CollectorRegistry | None
     gate: Callable[[], AccessPolicy]
-    places: Mapping[str, str | None]
+    locations: Mapping[str, str | None]
     access: Access
     may_change: bool = False
     hosts: frozenset[str] = frozenset()

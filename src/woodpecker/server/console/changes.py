@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from woodpecker.app.positions import partition_of, place_of, start_of
+from woodpecker.app.positions import parse_kafka_position, partition_of, start_of
 from woodpecker.base.text import counted
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
 from woodpecker.log.rules.ids import check_name
@@ -51,9 +51,9 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
         async with in_time(backend, channel, PREVIEW_S):
             for state in states:
                 part = channel.partition(state.partition)
-                place = await _place(part, asked.to)
-                count = await _between(backend, part, state, place, until_ms)
-                if place < state.position:
+                position = await _first_position(part, asked.to)
+                count = await _between(backend, part, state, position, until_ms)
+                if position < state.position:
                     again += count
                 else:
                     skipped += count
@@ -75,7 +75,7 @@ def _effect(again: int, skipped: int) -> str:
     return f"This will redeliver {again:,} {what} and skip {skipped:,}."
 
 
-async def _place(part: Channel, to: str) -> Position:
+async def _first_position(part: Channel, to: str) -> Position:
     """Return the position of the first message at or after ``to``."""
     end = await part.read_point(stable=True)
     start = start_of(to, "to")
@@ -86,15 +86,15 @@ async def _place(part: Channel, to: str) -> Position:
     except OutOfRange:
         if not isinstance(start, Tick):
             raise
-        return await _place(part, "earliest")  # as the reset itself does
+        return await _first_position(part, "earliest")  # as the reset itself does
     return end
 
 
 async def _between(
-    backend: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
+    backend: Backend, part: Channel, state: SubscriptionState, position: Position, until_ms: float
 ) -> int:
     """Count the messages that remain between two positions, until the time is up."""
-    first, end = sorted((state.position, place))
+    first, end = sorted((state.position, position))
 
     async def count_from(start: StartInput) -> int:
         count = 0
@@ -114,10 +114,10 @@ async def _between(
 
 async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     """Move a Kafka group to another position in a topic. The group must have no members"""
-    time_ms, offset = place_of(asked.to)
-    place = [asked.name, asked.topic, asked.to]
-    is_odd = any(text.startswith("-") for text in place)  # Kafka's names may be anything
-    words = ["group", "reset", *(["--"] if is_odd else []), *place]
+    time_ms, offset = parse_kafka_position(asked.to)
+    position = [asked.name, asked.topic, asked.to]
+    is_odd = any(text.startswith("-") for text in position)  # Kafka's names may be anything
+    words = ["group", "reset", *(["--"] if is_odd else []), *position]
     topic, partition = partition_of(asked.topic)
     backend.reception.check(Action.READ, topic, VISITOR.get())
     admin = await admin_of(backend)
@@ -130,7 +130,7 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
             backend.reception.check(Action.USE_GROUP, asked.name, VISITOR.get())
             return await _do(backend, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
-        wanted = await admin.places(topic, time_ms, offset, partition)
+        wanted = await admin.offsets_at(topic, time_ms, offset, partition)
         bounds = await admin.bounds(topic)
     committed = {part.partition: part.offset for part in group.partitions if part.topic == topic}
     again = skipped = 0

@@ -12,7 +12,7 @@ from woodpecker.kafka.topics.topic_settings import SETTINGS, Effect, caveats_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.messages import place_text
+from woodpecker.server.console.messages import position_text
 from woodpecker.server.console.mirrors import mirrors_among
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
 from woodpecker.streaming.auth.requests import without_settings
@@ -65,7 +65,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
     return answers.ChannelDetail(
         channel=_channel(info),
         member="" if owner is None else owner.node,
-        tail=place_text(point.position),
+        tail=position_text(point.position),
         stored_bytes=point.stored_bytes,
         archived_bytes=point.archived_bytes,
         bytes_s=0.0 if status is None else status.bytes_s,
@@ -124,7 +124,7 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
             answers.Subscription(
                 name=state.name,
                 partition=state.partition,
-                place=place_text(state.position),
+                place=position_text(state.position),
                 holder=state.holder,
                 filter=_filter_text(state.where),
                 lag=lag,

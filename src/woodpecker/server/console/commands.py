@@ -47,9 +47,9 @@ def _environ_of(view: View) -> dict[str, str]:
     """URLs may hold keys, and every user of the machine can read a process's arguments."""
     access = view.access
     # An empty value cancels an inherited variable, which may have been set for another store.
-    places = {f"WOODPECKER_{name.upper()}": url or "" for name, url in view.places.items()}
+    variables = {f"WOODPECKER_{name.upper()}": url or "" for name, url in view.locations.items()}
     files = {"SECRET_FILE": access.secret_file, "TLS_CA": access.tls_ca}
     files |= {"TLS_CERT": access.tls_cert, "TLS_KEY": access.tls_key}
-    return places | {
+    return variables | {
         f"WOODPECKER_{name}": str(path) for name, path in files.items() if path is not None
     }

@@ -34,9 +34,9 @@ async def admin_of(backend: Backend) -> GroupAdmin | None:
 def _readers(group: GroupFacts) -> dict[TopicPartition, list[str]]:
     """Map each partition to the group members that it is assigned to."""
     found: dict[TopicPartition, list[str]] = {}
-    for client, places in zip(group.clients, group.assigned, strict=False):
-        for place in places:
-            found.setdefault(place, []).append(client)
+    for client, partitions in zip(group.clients, group.assigned, strict=False):
+        for topic_partition in partitions:
+            found.setdefault(topic_partition, []).append(client)
     return found
 
 

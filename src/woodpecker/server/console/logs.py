@@ -24,10 +24,10 @@ async def list_logs(backend: Backend, asked: Listing) -> answers.Logs:
     """List the logs of the store, by name"""
     client = await backend.store()
     names = [name for name in await client.list_logs(asked.prefix) if name > asked.after]
-    wanted, places = names[: asked.limit], asyncio.Semaphore(READ_AT_ONCE)
+    wanted, slots = names[: asked.limit], asyncio.Semaphore(READ_AT_ONCE)
 
     async def read(name: str) -> answers.Log | None:
-        async with places:
+        async with slots:
             try:
                 return _log(await client.environment.catalog.read(name))
             except NotFound:  # deleted meanwhile

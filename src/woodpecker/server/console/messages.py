@@ -135,7 +135,7 @@ class Newest:
         return len(self.messages) >= self._most or self._bytes >= KEPT_BYTES
 
 
-def place_text(position: Position) -> str:
+def position_text(position: Position) -> str:
     """Format a position as the parameter ``from`` accepts it."""
     return f"{position.seq}.{position.index}" if position.index else str(position.seq)
 
@@ -190,12 +190,12 @@ async def _forward(
                 if await wanted.select([item]):
                     found.append(item)
                     size_bytes += len(item.payload)
-                next_place = place_text(item.position.after())
+                next_place = position_text(item.position.after())
     return answers.Messages(
         messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
         decode_error=wanted.decode_error,
         next=next_place,
-        older=place_text(found[0].position) if found and start != "earliest" else "",
+        older=position_text(found[0].position) if found and start != "earliest" else "",
         is_end=is_end,
     )
 
@@ -238,18 +238,18 @@ async def _newest(
                 newest, start = await read_last(window)
     found = newest.messages
     is_all = start == 0 and not newest.is_full
-    oldest = place_text(found[0].position) if found else str(start)
+    oldest = position_text(found[0].position) if found else str(start)
     return answers.Messages(
         messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
         decode_error=wanted.decode_error,
-        next=place_text(end),
+        next=position_text(end),
         older="" if is_all else oldest,
         is_end=not asked.before,
     )
 
 
 async def _last_before(channel: Channel, end: Position) -> tuple[Newest, str]:
-    """Return the last messages before ``end``, and the place at which the older ones end."""
+    """Return the last messages before ``end``, and the position at which the older ones end."""
     starts = [Position(max(0, end.seq - seqs)) for seqs in (1, 10, 100, FIRST_WINDOW)]
     if end.index > SIFTED_MOST:
         starts = [Position(end.seq, end.index - SIFTED_MOST)]
@@ -257,11 +257,11 @@ async def _last_before(channel: Channel, end: Position) -> tuple[Newest, str]:
         start = starts.pop(0)
         try:
             last = await _between(channel, start, end, None, SIFTED_MOST)
-            older = place_text(start) if start.seq or start.index else ""
+            older = position_text(start) if start.seq or start.index else ""
         except OutOfRange:  # retention has removed that position
             last, older = await _between(channel, "earliest", end, None, SIFTED_MOST), ""
         if last.has_dropped or last.is_full:
-            return last, place_text(last.messages[0].position)
+            return last, position_text(last.messages[0].position)
         if not older or not starts:
             return last, older
 
@@ -281,8 +281,8 @@ async def _sift_last(
     return answers.Messages(
         messages=await _all_shown(found, decoding, asked),
         decode_error=wanted.decode_error,
-        next=place_text(end),
-        older=place_text(found[0].position) if len(found) == asked.limit else older,
+        next=position_text(end),
+        older=position_text(found[0].position) if len(found) == asked.limit else older,
         is_end=not asked.before,
     )
 
@@ -302,11 +302,11 @@ async def _between(
 
 
 def _position(text: str) -> Position:
-    place = start_of(text, "before")
-    if isinstance(place, Position):
-        return place
-    if type(place) is int:
-        return Position(place)
+    position = start_of(text, "before")
+    if isinstance(position, Position):
+        return position
+    if type(position) is int:
+        return Position(position)
     raise InvalidRequest(f"before {text!r}: use a seq or seq.index")
 
 
@@ -399,7 +399,7 @@ def shown(
         except UnicodeDecodeError:
             found["properties_base64"] = [(_base64(n), _base64(v)) for n, v in message.pairs]
     return answers.Message(
-        place="" if message.is_ephemeral else place_text(message.position),
+        place="" if message.is_ephemeral else position_text(message.position),
         tick=message.tick,
         size_bytes=len(message.payload),
         partition=partition,

@@ -13,7 +13,7 @@ from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import OfPartitions
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.groups import admin_of
-from woodpecker.server.console.messages import place_text
+from woodpecker.server.console.messages import position_text
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.requests import GetReadPoint, ReadPoint
@@ -77,7 +77,7 @@ async def list_partitions(backend: Backend, asked: OfPartitions) -> Partitions:
                 log="" if log is None else log.log,
                 first_offset=first_offset,
                 end_offset=end_offset,
-                tail=None if point is None else place_text(point.position),
+                tail=None if point is None else position_text(point.position),
                 stored_bytes=None if point is None else point.stored_bytes,
                 archived_bytes=None if point is None else point.archived_bytes,
                 has_open_transaction=is_held,

@@ -22,7 +22,7 @@ from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import ChannelDecoding
-from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, shown
+from woodpecker.server.console.messages import KEPT_BYTES, Filter, position_text, shown
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel, consume_parts
 from woodpecker.streaming.client.messages import Message, Tick
@@ -94,8 +94,8 @@ async def _read(
 
 
 def _is_seq(text: str) -> bool:
-    place = start_of(text or "earliest", "from")
-    return isinstance(place, Position) or type(place) is int
+    position = start_of(text or "earliest", "from")
+    return isinstance(position, Position) or type(position) is int
 
 
 async def _check_seq(part: Channel, start: str) -> None:
@@ -167,13 +167,13 @@ async def _search(
 class _Search:
     """One request's part of a search, which reads one partition after another.
 
-    The filter is applied here and not by the leader, so that every batch advances ``place`` and
+    The filter is applied here and not by the leader, so that every batch advances ``position`` and
     counts towards the budget, whether or not it matches.
 
     Attributes:
         origin: where the search begins in each partition.
         number: the partition that is being read.
-        place: the position of its next message, or "" if none has been read yet.
+        position: the position of its next message, or "" if none has been read yet.
     """
 
     runtime: Runtime
@@ -183,7 +183,7 @@ class _Search:
     until_ms: float
     origin: str
     number: int
-    place: str
+    position: str
     found: list[answers.Message] = field(default_factory=list)
     open_transactions: list[int] = field(default_factory=list)
     count: int = 0
@@ -193,13 +193,13 @@ class _Search:
     @classmethod
     def of(cls, backend: Backend, numbers: range, asked: Reading) -> _Search:
         """Begin a search, or resume the one that ``from`` names. Raises: InvalidRequest."""
-        number, place, origin = numbers.start, "", asked.start or "earliest"
+        number, position, origin = numbers.start, "", asked.start or "earliest"
         if resumed := _RESUME.fullmatch(origin):
-            number, place, origin = int(resumed[1]), resumed[2] or "", resumed[3]
+            number, position, origin = int(resumed[1]), resumed[2] or "", resumed[3]
             if number not in numbers:
                 raise InvalidRequest(f"from={asked.start!r} belongs to another search")
         elif _is_seq(origin):
-            place, origin = origin, "earliest"
+            position, origin = origin, "earliest"
         elif isinstance(moment := start_of(origin, "from"), datetime):
             # A relative time such as 1h must not move while the search goes on.
             origin = f"tick:{parse_start(moment).value}"
@@ -212,13 +212,13 @@ class _Search:
             until_ms=until_ms,
             origin=origin,
             number=number,
-            place=place,
+            position=position,
         )
 
     @property
     def resume_at(self) -> str:
         """The value of ``from`` that continues this search."""
-        return f"{self.number}/{self.place}/{self.origin}"
+        return f"{self.number}/{self.position}/{self.origin}"
 
     @property
     def is_full(self) -> bool:
@@ -231,7 +231,7 @@ class _Search:
 
     async def read(self, parts: Sequence[Channel], backend: Backend) -> None:
         """Search consecutive partitions until the budget is spent."""
-        starts = [self.place or self.origin, *[self.origin] * (len(parts) - 1)]
+        starts = [self.position or self.origin, *[self.origin] * (len(parts) - 1)]
         looks = [
             self.runtime.spawn(_look_ahead(backend, part, start), "look at a partition")
             for part, start in zip(parts, starts, strict=True)
@@ -248,7 +248,7 @@ class _Search:
                     return
                 if point.stable is not None and point.stable < point.position:
                     self.open_transactions.append(self.number)
-                self.number, self.place = self.number + 1, ""
+                self.number, self.position = self.number + 1, ""
                 if self.is_spent:
                     return
         finally:
@@ -284,7 +284,7 @@ class _Search:
                 if self.is_full:
                     break
         if last is not None:
-            self.place = place_text(last.position.after())
+            self.position = position_text(last.position.after())
         return not self.is_spent
 
 
@@ -317,16 +317,16 @@ async def _batches(
     runtime: Runtime, part: Channel, start: str, point: ReadPoint
 ) -> AsyncGenerator[list[Message], None]:
     """Yield a partition's batches from ``start`` up to its end or its first open transaction."""
-    place = start_of(start, "from")
+    position = start_of(start, "from")
     end = point.position if point.stable is None else point.stable
     # A consumer would wait for a time or a position that is still to come.
-    if isinstance(place, Tick):
-        if place > max(runtime.now_us(), point.position.tick):
+    if isinstance(position, Tick):
+        if position > max(runtime.now_us(), point.position.tick):
             return
     elif _is_seq(start) and int(start.partition(".")[0]) > end.seq:
         return
     try:
-        async with consume_parts(part, place, end=end) as batches:
+        async with consume_parts(part, position, end=end) as batches:
             async for batch in batches:
                 yield batch
     except OutOfRange:

@@ -6,7 +6,7 @@ from woodpecker.errors import Conflict
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Sending
 from woodpecker.server.console.backend import READ_ONLY, Backend
-from woodpecker.server.console.messages import place_text
+from woodpecker.server.console.messages import position_text
 from woodpecker.streaming.client.messages import Message
 
 
@@ -36,4 +36,4 @@ async def send_message(backend: Backend, asked: Sending) -> Sent:
             number = int(backend.runtime.random() * channel.partitions)
         async with channel.partition(number).producer() as producer:
             position = await producer.send(message)
-    return Sent(partition=number, place=place_text(position))
+    return Sent(partition=number, place=position_text(position))

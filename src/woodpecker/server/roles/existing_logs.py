@@ -51,7 +51,7 @@ async def _of_mode(store: Client, wanted: Kind) -> str:
         return ""
     # `cluster mode object` chooses the store's own mode, which is file on a local disk.
     env = store.environment
-    usual = env.places.next_kind(Kind.FILE, "") if env.url.startswith("file:") else Kind.OBJECT
+    usual = env.adapters.next_kind(Kind.FILE, "") if env.url.startswith("file:") else Kind.OBJECT
     if wanted in (Kind.QUORUM, usual):
         command = f"`woodpecker cluster mode {'object' if wanted is usual else 'quorum'}`"
     else:

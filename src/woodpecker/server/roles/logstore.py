@@ -290,7 +290,7 @@ class LogStoreRole:
         progress: SyncedRecord,
         process: Process[Any],
     ) -> Node:
-        store_id = await process.patiently(lambda: store_at(env.places.objects("")))
+        store_id = await process.patiently(lambda: store_at(env.adapters.objects("")))
         settings = replace(
             self._settings.node,
             store_id=store_id or "",

@@ -90,13 +90,13 @@ def advertised_host(given: str, store: str) -> str:
             "--advertise auto uses the route to a bucket, but this store is a directory: give the address at which "
             "other machines reach this one"
         )
-    place = urlsplit(settings.endpoint)
-    port = place.port or (80 if place.scheme == "http" else 443)
+    endpoint = urlsplit(settings.endpoint)
+    port = endpoint.port or (80 if endpoint.scheme == "http" else 443)
     # Connecting a UDP socket sends nothing and only picks a route. Without an endpoint, it picks
     # the route to the internet.
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((place.hostname or "192.0.2.1", port))
+            probe.connect((endpoint.hostname or "192.0.2.1", port))
         except OSError as error:
             # After a boot, DNS or the route may come later than this process.
             raise Unavailable(

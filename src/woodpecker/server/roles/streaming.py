@@ -434,7 +434,7 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         has_service=True,
         registry=process.registry,
         gate=role.gate,
-        places={"store": base.store, "metadata": base.metadata, "buffer": base.buffer},
+        locations={"store": base.store, "metadata": base.metadata, "buffer": base.buffer},
         access=base.access,
         may_change=role.may_change,
         hosts=role.console_hosts,

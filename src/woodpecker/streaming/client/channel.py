@@ -428,11 +428,11 @@ class Channel(ChannelAdmin):
             topic=self.name,
         )
         asked = self._asked(start, end, where, ticks=False)
-        self._layout.check_places(asked.start, asked.stop)
+        self._layout.check_positions(asked.start, asked.stop)
 
         async def find_parts() -> list[arrow_source.Part]:
             await self._layout.current()
-            self._layout.check_places(asked.start, asked.stop)
+            self._layout.check_positions(asked.start, asked.stop)
             return [
                 arrow_source.Part(
                     number=part.partition_number,
@@ -607,7 +607,7 @@ class Channel(ChannelAdmin):
             prefetch=prefetch,
         )
         begin = parse_lasting_start(start, self._env.runtime.now_us())
-        self._layout.check_places(begin)
+        self._layout.check_positions(begin)
         kept = None if where is None else as_where(where)
         if not shared:
             options.refuse_any()

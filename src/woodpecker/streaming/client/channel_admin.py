@@ -142,8 +142,8 @@ class ChannelAdmin(QueueAdmin):
         return [self._admin_of(info) for info in await self._layout.current()]
 
     async def _from(self, start: StartInput) -> tuple[Start, list[SubscriptionAdmin]]:
-        """Parse a place, and return it with the partitions that it applies to."""
+        """Parse a position, and return it with the partitions that it applies to."""
         begin = parse_lasting_start(start, self._env.runtime.now_us())
         admins = await self._admins()
-        self._layout.check_places(begin)
+        self._layout.check_positions(begin)
         return begin, admins

@@ -190,7 +190,7 @@ class Layout:
         """Keep a subscription that is about to be created in partition 0 from spreading [C150]."""
         await self._scope(subscription, is_single=True, waits=False)
 
-    def check_places(self, start: Start, stop: Stop = NO_STOP) -> None:
+    def check_positions(self, start: Start, stop: Stop = NO_STOP) -> None:
         """Raise InvalidRequest for a position, unless there is only one partition."""
         if start.form in (StartForm.SEQ, StartForm.POSITION):
             self.require_one(f"the position {start.value}")

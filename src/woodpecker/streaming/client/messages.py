@@ -287,8 +287,8 @@ class Message:
         return Message(part, key=self.key, properties=self._properties, type=self.type)
 
     def __repr__(self) -> str:
-        place = f", at {self._seq}.{self._index}" if self._seq >= 0 else ""
-        return f"Message({len(self.payload)} bytes, key={brief(self.key)}, type={brief(self.type)}{place})"
+        position = f", at {self._seq}.{self._index}" if self._seq >= 0 else ""
+        return f"Message({len(self.payload)} bytes, key={brief(self.key)}, type={brief(self.type)}{position})"
 
 
 def id_of(message: Message) -> str | None:
@@ -296,8 +296,8 @@ def id_of(message: Message) -> str | None:
     origin: PartitionId | None = getattr(message, "_origin", None)
     if origin is None or not origin.created_tick or message.is_ephemeral:
         return None
-    place = message.tick, message._seq, message._index  # noqa: SLF001  a class of this module
-    return message_id(origin.created_tick, origin.number, *place)
+    position = message.tick, message._seq, message._index  # noqa: SLF001  a class of this module
+    return message_id(origin.created_tick, origin.number, *position)
 
 
 def tell_partition(messages: Iterable[Message], index: int, first_number: int) -> None:

@@ -76,24 +76,28 @@ async def _trim(
     standing: SubscriptionAdmin, start: Start, *, dry_run: bool, force: bool, count_for_s: float
 ) -> ChannelTrim:
     cursors = await standing.states()
-    found = await _place(standing, start)
+    found = await _trim_position(standing, start)
     # A trim does not split a transaction or a Kafka batch.
-    place = replace(found, index=0)
-    behind = [one for one in cursors if one.done < place and await _has_left(standing, one, place)]
-    lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, place)
+    position = replace(found, index=0)
+    behind = [
+        one for one in cursors if one.done < position and await _has_left(standing, one, position)
+    ]
+    lagging = {one.cursor: one.done for one in behind} | await _queues_behind(standing, position)
     held_by = None
     if lagging and not force:
         held_by = min(lagging, key=lagging.__getitem__)
-        place, behind, lagging = replace(lagging[held_by], index=0), [], {}
+        position, behind, lagging = replace(lagging[held_by], index=0), [], {}
     # A trim is the way to give up damaged messages [C576].
-    gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s, ends_at_damage=True)
+    gone = await standing.count(BEGINNING, position, ANYTHING, count_for_s, ends_at_damage=True)
     # An earlier trim may have left the start inside that batch, or beyond the holding subscription.
-    kept = max(place, await standing.first_from(BEGINNING)) if found.index or held_by else place
+    kept = (
+        max(position, await standing.first_from(BEGINNING)) if found.index or held_by else position
+    )
     if not dry_run:
         for one in cursors:
-            if one.done < place and one not in behind:
-                await _move(standing, one, place)
-        await standing.trim(place.seq, force=force)
+            if one.done < position and one not in behind:
+                await _move(standing, one, position)
+        await standing.trim(position.seq, force=force)
     return ChannelTrim(
         position=kept,
         messages=gone.messages,
@@ -105,19 +109,19 @@ async def _trim(
     )
 
 
-async def _queues_behind(standing: SubscriptionAdmin, place: Position) -> dict[str, Position]:
-    """Return the positions of the shared subscriptions that hold a message below ``place``."""
+async def _queues_behind(standing: SubscriptionAdmin, position: Position) -> dict[str, Position]:
+    """Return the positions of the shared subscriptions that hold a message below ``position``."""
     return {
         one.name: one.position
         for one in await standing.shared()
         if one.queue is not None
         and one.queue.holds_retention
-        and one.position < place
+        and one.position < position
         and (one.queue.waiting or one.queue.running or one.queue.delayed or one.queue.rejected)
     }
 
 
-async def _place(standing: SubscriptionAdmin, start: Start) -> Position:
+async def _trim_position(standing: SubscriptionAdmin, start: Start) -> Position:
     try:
         return await standing.first_from(start)
     except ForeignPosition:
@@ -132,16 +136,16 @@ async def _place(standing: SubscriptionAdmin, start: Start) -> Position:
         return first
 
 
-async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, place: Position) -> bool:
+async def _has_left(standing: SubscriptionAdmin, cursor: CursorState, position: Position) -> bool:
     """Whether a message between the two is still to come to it."""
     try:
-        return await standing.has_between(cursor, place)
+        return await standing.has_between(cursor, position)
     except (OutOfRange, Corrupt):
         return True
 
 
-async def _move(standing: SubscriptionAdmin, cursor: CursorState, place: Position) -> None:
+async def _move(standing: SubscriptionAdmin, cursor: CursorState, position: Position) -> None:
     try:
-        await standing.commit(cursor, place)
+        await standing.commit(cursor, position)
     except (Fenced, NotFound):  # taken over, or deleted, meanwhile: whoever did it sees to it
         return

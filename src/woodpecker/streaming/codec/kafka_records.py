@@ -386,7 +386,9 @@ class OpenBatch:
         self.wrong_order = self.flaw = self.damage = ""
         self._packed: bytes | None = bytes(memoryview(batch)[HEAD.size : self.head.size])
         self._max_bytes = max_bytes
-        self._places: list[tuple[int, int]] = []  # the first byte and the first row of each part
+        self._part_starts: list[
+            tuple[int, int]
+        ] = []  # the first byte and the first row of each part
         self._held: list[RecordColumns] = []
         self._is_valid = False
 
@@ -420,7 +422,7 @@ class OpenBatch:
         head, at, row, last = self.head, 0, 0, -1
         if head.count * RECORD_MIN_BYTES > len(self.plain):
             raise Corrupt(f"{head.count} records in a batch of {len(self.plain)} bytes")
-        self._places, self.first_indexes = [], []
+        self._part_starts, self.first_indexes = [], []
         while row < head.count:
             try:
                 part = self._parse(at, row)
@@ -428,7 +430,7 @@ class OpenBatch:
                 yield RecordColumns(HEADERS_MAX_COUNT)
                 raise
             self._check_order(part, last)
-            self._places.append((at, row))
+            self._part_starts.append((at, row))
             self.first_indexes.append(part.indexes[0])
             at, row, last = part.bounds[-1], row + len(part), part.deltas[-1]
             yield part
@@ -455,7 +457,7 @@ class OpenBatch:
         """Return one part of a validated batch."""
         if number < len(self._held):
             return self._held[number]
-        return self._parse(*self._places[number])
+        return self._parse(*self._part_starts[number])
 
     def parts_from(self, index: int) -> range:
         """Return the numbers of the parts of a validated batch, from the one with this index on."""

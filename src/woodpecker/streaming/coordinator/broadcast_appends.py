@@ -174,11 +174,11 @@ class BroadcastAppends:
                 if error.refusal.kind in GONE:
                     return deleted
                 raise
-        places = written.positions or [written.position]
+        positions = written.positions or [written.position]
         number = partition_number(found)
         return [
             BroadcastResult(
                 channel=channel, seq=one.seq, tick=one.tick, partition=number, term=one.term
             )
-            for one in places
+            for one in positions
         ]

@@ -133,7 +133,7 @@ class Partitions:
                 name=name,
                 request="",
                 exist_ok=True,
-                pchannel=places[name],
+                pchannel=logs[name],
                 retention_age_s=topic.retention_age_s,
                 attributes=mode_attributes(topic.attributes)
                 + partition_attributes(topic.attributes, is_added=index >= topic.partitions),
@@ -144,11 +144,11 @@ class Partitions:
             return made
 
         async with self._spread(topic, end - begin) as dealt:
-            places = self._places(
+            logs = self._logs_of(
                 [partition_name(topic.name, at) for at in range(begin, end)], dealt
             )
             if prepare is not None:
-                await prepare(places.values())
+                await prepare(logs.values())
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
             first = await self._each(one, range(begin, begin + alone))
@@ -174,7 +174,7 @@ class Partitions:
         is_few = len(items) <= FEW_PARTITIONS
         return await in_pool(work if is_few else in_turn, items, CHANGED_AT_ONCE)
 
-    def _places(self, names: Sequence[str], dealt: Sequence[str]) -> dict[str, str]:
+    def _logs_of(self, names: Sequence[str], dealt: Sequence[str]) -> dict[str, str]:
         """Give each partition a log. A repeat deals in another order, so it counts those that exist."""
         known = self._catalog.channels
         taken = {

@@ -328,5 +328,5 @@ async def _in_time(call: Awaitable[None]) -> bool:
 def stamps_of(env: Environment) -> Stamps:
     """Return a new view of the stamps of an open store."""
     return Stamps(
-        StreamRecords(env.catalog.store, env.runtime), env.places.objects(""), env.runtime
+        StreamRecords(env.catalog.store, env.runtime), env.adapters.objects(""), env.runtime
     )

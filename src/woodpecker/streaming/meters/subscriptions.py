@@ -25,14 +25,14 @@ LOOKUP_GAP_MS = 20.0
 RETRY_MS = 60_000.0
 
 _Key = tuple[PchannelLeader, int, str]  # with the vcid and the name of a subscription
-_Place = tuple[int, int]  # a seq, and an index within the entry there
+_SeqIndex = tuple[int, int]  # a seq, and an index within the entry there
 
 
 @dataclass(frozen=True, slots=True)
 class _Located:
-    """The offset at a place, and the lag at the time when it was found."""
+    """The offset at a position, and the lag at the time when it was found."""
 
-    place: _Place
+    position: _SeqIndex
     offset: int
     lag: int
 
@@ -72,14 +72,14 @@ class SubscriptionMeter:
         done = leader.subscriptions.positions.of(vcid).get(name)
         if done is None or leader.refusal is not None or vcid not in leader.sequencer.fold.offsets:
             return
-        place, known = _place_of(leader, vcid, done), self._located.get(key)
-        if known is not None and known.place == place:
+        position, known = _first_pending(leader, vcid, done), self._located.get(key)
+        if known is not None and known.position == position:
             return
         if _is_at_end(leader, vcid, done):
-            self._located[key] = _Located(place, leader.sequencer.acked_offset(vcid), 0)
+            self._located[key] = _Located(position, leader.sequencer.acked_offset(vcid), 0)
             return
-        offset = await offset_at(leader, vcid, Position(*place))
-        self._located[key] = _Located(place, offset, _lag_from(leader, vcid, offset))
+        offset = await offset_at(leader, vcid, Position(*position))
+        self._located[key] = _Located(position, offset, _lag_from(leader, vcid, offset))
         await self._runtime.sleep_ms(LOOKUP_GAP_MS)
 
     async def _lags_in(self, leader: PchannelLeader) -> Counter[Labels]:
@@ -103,7 +103,7 @@ class SubscriptionMeter:
         if known is None:
             return None
         # The old offset of a subscription that has moved would count what it has read as lag.
-        has_moved = known.place != _place_of(leader, vcid, done)
+        has_moved = known.position != _first_pending(leader, vcid, done)
         return known.lag if has_moved else _lag_from(leader, vcid, known.offset)
 
 
@@ -116,8 +116,8 @@ async def _held_in(leader: PchannelLeader) -> dict[Labels, int]:
         return {}
 
 
-def _place_of(leader: PchannelLeader, vcid: int, done: Position) -> _Place:
-    """Return the place of the first message that is neither acknowledged nor expired."""
+def _first_pending(leader: PchannelLeader, vcid: int, done: Position) -> _SeqIndex:
+    """Return the position of the first message that is neither acknowledged nor expired."""
     first = max(done, leader.starts.durable(vcid).position)
     return first.seq, first.index
 

@@ -158,7 +158,7 @@ class StreamingNode:
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog = NodeCatalog(records, runtime, self.relay)
         self.lost = asyncio.Event()  # set when the node has lost its record for good
-        self.stamps = stamps or Stamps(records, client.environment.places.objects(""), runtime)
+        self.stamps = stamps or Stamps(records, client.environment.adapters.objects(""), runtime)
         self.transactions = NodeTransactions(runtime, records, self.stamps, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)

@@ -74,7 +74,7 @@ class StoreProbe:
             await self._within_limit(write, f"at {store.url}")
 
     async def _write(self) -> None:
-        objects = self._context.client.environment.places.objects("")
+        objects = self._context.client.environment.adapters.objects("")
         key = keys.health_probe(self._context.node, next(self._numbers))
         with suppress(AlreadyExists):
             await objects.create(key, bytes(PROBE_BYTES))

@@ -174,7 +174,7 @@ async def append_control(
     if request.kind == "vc-keep":
         leader.topic_settings.announce(request.vcid)
     if isinstance(judged, Written):
-        place = judged.place
+        position = judged.position
         await leader.settled()
     elif isinstance(judged.body, Trim):
         check = partial(check_holds, leader, request.vcid, force=request.force)
@@ -187,7 +187,7 @@ async def append_control(
             position=Position(meta.seq, 0, meta.tick, meta.column.low, leader.term)
         )
     return requests.ControlWritten(
-        position=Position(place.seq, 0, place.tick, place.low, leader.term)
+        position=Position(position.seq, 0, position.tick, position.low, leader.term)
     )
 
 
@@ -204,15 +204,15 @@ async def _append_broadcasts(
     leader: PchannelLeader, request: requests.AppendControl
 ) -> requests.ControlWritten:
     """Sequence the copies in their order, and none behind one that fails [C825]. Raises: Refused."""
-    fold, vcid, places = leader.sequencer.fold, request.vcid, []
+    fold, vcid, positions = leader.sequencer.fold, request.vcid, []
     for copy in request.broadcasts:
         body = Broadcast(id=copy.id, floor=request.broadcast_floor, type=copy.type)
         judged = judge_broadcast(fold, vcid, body)
         if isinstance(judged, Refuse):
             raise await _confirmed(leader, judged)
         if isinstance(judged, Written):
-            place = judged.place
-            places.append(Position(place.seq, 0, place.tick, place.low, leader.term))
+            position = judged.position
+            positions.append(Position(position.seq, 0, position.tick, position.low, leader.term))
             continue
         properties = with_origin(copy.properties, copy.origin, fold.first_offset(body, vcid, 1))
         size_bytes = size_of(Messages(payloads=(copy.payload,), properties=(properties,)))
@@ -220,9 +220,9 @@ async def _append_broadcasts(
         meta = leader.write_record(body, vcid=vcid, payload=copy.payload, properties=properties)
         leader.timers.decided()
         leader.context.quotas.wrote(leader.name, fold, vcid, size_bytes, _BROADCASTS)
-        places.append(Position(meta.seq, 0, meta.tick, meta.column.low, leader.term))
+        positions.append(Position(meta.seq, 0, meta.tick, meta.column.low, leader.term))
     await leader.settled()
-    return requests.ControlWritten(position=leader.position, positions=places)
+    return requests.ControlWritten(position=leader.position, positions=positions)
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:

@@ -169,11 +169,11 @@ def confusable_records(schemas: Sequence[AvroSchema]) -> frozenset[str]:
         if (key := frozenset(id(branch) for _, branch in outer if inner_types(branch))) in seen:
             continue
         seen.add(key)
-        places = defaultdict(list)
+        by_step = defaultdict(list)
         for schema, branch in outer:
-            for place, kind in inner_types(branch).items():
-                places[place].append((schema, kind))
-        for choices in places.values():
+            for step, kind in inner_types(branch).items():
+                by_step[step].append((schema, kind))
+        for choices in by_step.values():
             names = {record["name"] for schema, kind in choices for record in schema.records(kind)}
             if len(names) > 1:
                 found |= names

@@ -47,8 +47,8 @@ def delete(io: FileIO, paths: Iterable[str], step: Step) -> None:
 def own_files(table: Table, paths: Iterable[str]) -> set[str]:
     """Leave out the files that were imported from elsewhere, which belong to someone else."""
     names = TableProperties.WRITE_DATA_PATH, TableProperties.WRITE_METADATA_PATH
-    places = filter(None, (table.location(), *map(table.properties.get, names)))
-    roots = tuple(f"{place.rstrip('/')}/" for place in places)
+    locations = filter(None, (table.location(), *map(table.properties.get, names)))
+    roots = tuple(f"{location.rstrip('/')}/" for location in locations)
     return {path for path in paths if path.startswith(roots) and "/../" not in path}
 
 
@@ -100,7 +100,7 @@ def _intents(table: Table) -> Iterator[tuple[str, int]]:
     io = table.io if isinstance(table.io, PyArrowFileIO) else PyArrowFileIO(table.io.properties)
     directory = _directory(table)
     # pyiceberg's interface to the storage cannot list files.
-    place: Any = io.new_input(directory)
-    for info in place._filesystem.get_file_info(FileSelector(place._path, allow_not_found=True)):  # noqa: SLF001
+    found: Any = io.new_input(directory)
+    for info in found._filesystem.get_file_info(FileSelector(found._path, allow_not_found=True)):  # noqa: SLF001
         if info.is_file and info.mtime_ns is not None:
             yield f"{directory}/{info.base_name}", info.mtime_ns // 1_000_000

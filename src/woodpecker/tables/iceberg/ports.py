@@ -68,9 +68,9 @@ class Topic(Protocol):
         """Create the subscription in each partition that lacks it, at the earliest message."""
 
     async def hold(
-        self, subscription: str, places: Sequence[PartitionPosition], *, may_rewind: bool
+        self, subscription: str, positions: Sequence[PartitionPosition], *, may_rewind: bool
     ) -> None:
-        """Move the subscription to these places, as far as they are still in the channel."""
+        """Move the subscription to these positions, as far as they are still in the channel."""
 
     async def first(
         self, subscription: str, partition: int, *, is_added: bool
@@ -94,11 +94,11 @@ class Topic(Protocol):
         end: PartitionPosition,
         passed_tombstones: tuple[int, int] | None,
     ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
-        """Yield the committed messages, each batch with the place after its last one.
+        """Yield the committed messages, each batch with the position after its last one.
 
-        An empty batch at the end has the place that was reached.
+        An empty batch at the end has the position that was reached.
 
-        Raises: Gap; OutOfRange: the place is of another copy of the store; Conflict: as ``ends``.
+        Raises: Gap; OutOfRange: the position is of another copy of the store; Conflict: as ``ends``.
         """
 
     async def after_gap(self, partition: int, gap: Gap) -> PartitionPosition:
@@ -108,7 +108,7 @@ class Topic(Protocol):
         """Return whether a restore is sure to have kept the message just before this place."""
 
     async def after_time(self, partition: int, tick: int) -> PartitionPosition:
-        """Return the place of the first message that is newer than ``tick``."""
+        """Return the position of the first message that is newer than ``tick``."""
 
 
 class Table(Protocol):

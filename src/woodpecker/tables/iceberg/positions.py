@@ -34,7 +34,7 @@ class Positions:
     """
 
     def __init__(self, topic: Topic, options: Options, stored: SinkProgress) -> None:
-        self.places = list(stored.places)
+        self.current = list(stored.places)
         self.passed_tombstones = dict(stored.passed_tombstones)
         self.has_jumped = False
         self._topic = topic
@@ -48,23 +48,25 @@ class Positions:
 
     def into(self, progress: SinkProgress) -> SinkProgress:
         """Return ``progress`` with the present positions."""
-        places = tuple(self.places)
+        positions = tuple(self.current)
         ahead = {
             at: end
-            for at, place in enumerate(places)
-            if (end := self.passed_tombstones.get(at, (0, 0))) > (place.seq, place.index)
+            for at, position in enumerate(positions)
+            if (end := self.passed_tombstones.get(at, (0, 0))) > (position.seq, position.index)
         }
-        return replace(progress, places=places, copied=tuple(self._copied), passed_tombstones=ahead)
+        return replace(
+            progress, places=positions, copied=tuple(self._copied), passed_tombstones=ahead
+        )
 
-    def reach(self, partition: int, place: PartitionPosition, *, has_rows: bool) -> None:
+    def reach(self, partition: int, position: PartitionPosition, *, has_rows: bool) -> None:
         """Note that a batch was read."""
-        self.places[partition] = place
+        self.current[partition] = position
         if has_rows:
-            self._copied[partition] = place
+            self._copied[partition] = position
 
     def check_channel(self, ends: Sequence[PartitionPosition], *, has_subscription: bool) -> None:
         """Raise InvalidRequest or OutOfRange unless the positions are of this channel [C328]."""
-        if not self.places:
+        if not self.current:
             return
         stored, topic = self._stored, self._topic
         is_same = is_same_channel(
@@ -86,18 +88,18 @@ class Positions:
 
     async def follow_restore(self, ends: Sequence[PartitionPosition]) -> None:
         """Adapt to the partitions that a restore has removed, or has given other vcids."""
-        is_brought_back = bool(self.places) and self.places[0].vcid != ends[0].vcid
-        count = len(ends) if is_brought_back else same_partitions(self.places, ends)
-        if count < len(self.places):
+        is_brought_back = bool(self.current) and self.current[0].vcid != ends[0].vcid
+        count = len(ends) if is_brought_back else same_partitions(self.current, ends)
+        if count < len(self.current):
             if any(self._copied[count:]):
                 name = self._topic.name
                 self.pass_gap(
                     Kind.RESTORE, f"a restore has removed partition {count} of channel {name!r}"
                 )
-            del self.places[count:], self._copied[count:]
+            del self.current[count:], self._copied[count:]
             self.has_jumped = True
         # Such a channel is in a new log, which cannot tell all the positions that it has lost.
-        for partition in range(len(self.places)) if is_brought_back else ():
+        for partition in range(len(self.current)) if is_brought_back else ():
             if not await self._rewind(partition, ends[partition]):
                 self.pass_gap(
                     Kind.RESTORE,
@@ -106,26 +108,26 @@ class Positions:
                 )
                 copied = self._copied[partition]
                 assert copied is not None
-                self.places[partition] = await self._topic.after_time(partition, copied.tick)
+                self.current[partition] = await self._topic.after_time(partition, copied.tick)
 
     async def _rewind(self, partition: int, end: PartitionPosition) -> bool:
         """Return to just after the partition's last row, if it is sure to have survived a restore."""
         topic, copied = self._topic, self._copied[partition]
         if copied is None:
-            place = await topic.first(self._stored.subscription, partition, is_added=False)
+            position = await topic.first(self._stored.subscription, partition, is_added=False)
         elif await topic.has_kept(self._stored.subscription, partition, copied):
             self._copied[partition] = replace(copied, vcid=end.vcid)
-            place = replace(copied, vcid=end.vcid, term=end.term)
+            position = replace(copied, vcid=end.vcid, term=end.term)
         else:
             return False
-        self.places[partition], self.has_jumped = place, True
+        self.current[partition], self.has_jumped = position, True
         return True
 
     async def add_partitions(self, count: int, *, is_new_table: bool) -> None:
         """Find where to begin in the partitions that were never read."""
-        topic, unread = self._topic, range(len(self.places), count)
+        topic, unread = self._topic, range(len(self.current), count)
         first = partial(topic.first, self._stored.subscription, is_added=not is_new_table)
-        self.places += await in_pool(first, unread, PARTITIONS_AT_ONCE)
+        self.current += await in_pool(first, unread, PARTITIONS_AT_ONCE)
         self._copied += [None] * len(unread)
         if is_new_table:
             # The values that those tombstones deleted were removed even earlier [C63].
@@ -144,13 +146,13 @@ class Positions:
                 return
             # The message may have expired. The next read then tells whether its place was kept.
             if (copied := self._copied[partition]) is not None and copied.vcid == end.vcid:
-                self.places[partition] = copied
+                self.current[partition] = copied
                 return
         self.pass_gap(gap.kind, f"in partition {partition}, {gap}", gap.earliest)
         if gap.kind is Kind.COMPACTION:
             self.passed_tombstones[partition] = self._topic.tombstones_end(partition)
         else:
-            self.places[partition] = await self._topic.after_gap(partition, gap)
+            self.current[partition] = await self._topic.after_gap(partition, gap)
 
     def pass_gap(self, kind: Kind, problem: str, earliest: int | None = None) -> None:
         """Raise OutOfRange, unless gaps of this kind are allowed [C325]."""

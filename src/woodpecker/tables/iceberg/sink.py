@@ -171,7 +171,12 @@ class _Attempt:
             next_ms = self._runtime.monotonic_ms() + poll_ms
             await self._read_all()
             is_early = self._due_ms is not None and (sink.is_late or options.once)
-            if is_early or self._positions.has_jumped or self._is_due() or self._has_old_places():
+            if (
+                is_early
+                or self._positions.has_jumped
+                or self._is_due()
+                or self._has_old_positions()
+            ):
                 await self._commit()
             if options.once:
                 return
@@ -219,7 +224,7 @@ class _Attempt:
         if is_other_table or not self._sink.has_started:
             self._tell_of_start(subscriptions)
         await topic.subscribe(stored.subscription)
-        await topic.hold(stored.subscription, positions.places, may_rewind=True)
+        await topic.hold(stored.subscription, positions.current, may_rewind=True)
         # Even without given fields, this renames the columns that an earlier sink has split.
         await self._add_fields(self._sink.given, Origin.DECLARED)
 
@@ -283,17 +288,17 @@ class _Attempt:
     async def _read(self, partition: int, end: PartitionPosition) -> WoodpeckerError | None:
         """Return the channel's error, if any. After the table's errors, no row may be committed."""
         positions = self._positions
-        start, passed = positions.places[partition], positions.passed_tombstones.get(partition)
+        start, passed = positions.current[partition], positions.passed_tombstones.get(partition)
         async with aclosing(self._topic.read(partition, start, end, passed)) as found:
             while True:
                 async with self._sink.room.turn():
                     try:
-                        rows, place = await anext(found)
+                        rows, position = await anext(found)
                     except StopAsyncIteration:
                         return None
                     except WoodpeckerError as error:
                         return error
-                    positions.reach(partition, place, has_rows=bool(rows))
+                    positions.reach(partition, position, has_rows=bool(rows))
                     await self._take(rows)
                     # The rows must not stay in memory while other sinks have their turns.
                     del rows
@@ -358,11 +363,11 @@ class _Attempt:
         is_full = self._read_bytes >= self._options.commit_bytes
         return is_full or self._runtime.monotonic_ms() >= self._due_ms
 
-    def _has_old_places(self) -> bool:
+    def _has_old_positions(self) -> bool:
         old_us = self._runtime.now_us() - IDLE_COMMIT_US
-        stored, places = self._base.places, self._positions.places
-        moved = [old for old, new in zip(stored, places, strict=False) if new.seq > old.seq]
-        is_due = 0 < len(stored) < len(places) or any(old.tick <= old_us for old in moved)
+        stored, positions = self._base.places, self._positions.current
+        moved = [old for old, new in zip(stored, positions, strict=False) if new.seq > old.seq]
+        is_due = 0 < len(stored) < len(positions) or any(old.tick <= old_us for old in moved)
         return self._due_ms is None and is_due
 
     async def _commit(self) -> None:

@@ -15,7 +15,7 @@ from woodpecker.log.storage.base import ObjectStore
 from woodpecker.observability.base import Observer
 
 
-class Places:
+class SimAdapters:
     """What ``app/client.py`` puts together for a real client."""
 
     def __init__(
@@ -42,7 +42,7 @@ class Places:
             runtime=self._runtime,
             observer=self._observer,
             catalog=Catalog(self._records, self._runtime),
-            places=self,
+            adapters=self,
         )
 
     async def close(self) -> None:

@@ -15,7 +15,7 @@ from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Event as Happening
 from woodpecker.observability.names import Span
-from woodpecker.testing.sim.adapters import Places
+from woodpecker.testing.sim.adapters import SimAdapters
 from woodpecker.testing.sim.line import Line, Server
 from woodpecker.testing.sim.loop import Process, SimLoop
 from woodpecker.testing.sim.objects import SimObjectStore
@@ -109,10 +109,10 @@ class PlainMachine:
     def __repr__(self) -> str:
         return self.name
 
-    def places(self) -> Places:
+    def adapters(self) -> SimAdapters:
         """The adapters of a client of the simulated store."""
         world = self.world
-        return Places(
+        return SimAdapters(
             runtime=self.runtime,
             observer=Tracing(self),
             objects=SimObjectStore(world.bucket, world.objects, self.lines[0]),
@@ -121,8 +121,8 @@ class PlainMachine:
 
     def client(self, *, background: bool) -> Client:
         """A client of the simulated store."""
-        places = self.places()
-        return Client(places.open, places.close, background=background)
+        adapters = self.adapters()
+        return Client(adapters.open, adapters.close, background=background)
 
     def kill(self) -> None:
         """As SIGKILL."""

@@ -146,7 +146,7 @@ async def _manifest_like(
     for other in sorted(others, key=lambda one: one.mode != lost.mode):
         if other.log in logs:
             return await env.catalog.read(other.log)
-    options = make_options(Options(mode=env.places.default_kind), {"timestamps": "exact"})
+    options = make_options(Options(mode=env.adapters.default_kind), {"timestamps": "exact"})
     return Manifest(name=lost.log, log_id="", created_at_ms=0, epoch=1, options=options)
 
 
@@ -183,7 +183,7 @@ async def _do_without_journals(client: Client, logs: Sequence[Log], pinned: set[
     ]
     if not waiting or await NodeRecords(env.catalog.store, env.runtime).all():
         return
-    mode = env.places.default_kind if env.url.startswith("file:") else Kind.OBJECT
+    mode = env.adapters.default_kind if env.url.startswith("file:") else Kind.OBJECT
     for log in waiting:
         await log.alter(mode=str(mode))
     commands = {

@@ -318,30 +318,30 @@ def _tls_of(settings: dict[str, str]) -> ssl.SSLContext:
 
 def _trust(context: ssl.SSLContext, settings: dict[str, str]) -> None:
     _require_pem(settings, "truststore")
-    place = _take(settings, "ssl.truststore.location", "ssl.ca.location")
+    location = _take(settings, "ssl.truststore.location", "ssl.ca.location")
     text = _take(settings, "ssl.truststore.certificates", "ssl.ca.pem")
     try:
         if text:
             context.load_verify_locations(cadata=_pem(text))
-        if place == "probe" or not (place or text):
+        if location == "probe" or not (location or text):
             context.load_default_certs()
-        elif place and Path(place).is_dir():
-            context.load_verify_locations(capath=place)
-        elif place:
-            context.load_verify_locations(cafile=place)
+        elif location and Path(location).is_dir():
+            context.load_verify_locations(capath=location)
+        elif location:
+            context.load_verify_locations(cafile=location)
     except (OSError, ValueError, TypeError) as error:
         raise InvalidRequest(
-            f"cannot load the CA certificates from {place or 'this file'}: {error}"
+            f"cannot load the CA certificates from {location or 'this file'}: {error}"
         ) from None
 
 
 def _identify(context: ssl.SSLContext, settings: dict[str, str]) -> None:
     _require_pem(settings, "keystore")
-    place = _take(settings, "ssl.keystore.location", "ssl.certificate.location")
+    location = _take(settings, "ssl.keystore.location", "ssl.certificate.location")
     try:
-        if place:
+        if location:
             key_file = _take(settings, "ssl.key.location") or None
-            context.load_cert_chain(place, key_file, _take(settings, "ssl.key.password"))
+            context.load_cert_chain(location, key_file, _take(settings, "ssl.key.password"))
         elif chain := _take(settings, "ssl.keystore.certificate.chain", "ssl.certificate.pem"):
             # Python loads keys only from files. No other user can enter this directory.
             with TemporaryDirectory() as directory:
@@ -350,7 +350,7 @@ def _identify(context: ssl.SSLContext, settings: dict[str, str]) -> None:
                 context.load_cert_chain(file, None, _take(settings, "ssl.key.password"))
     except (OSError, ValueError) as error:
         raise InvalidRequest(
-            f"cannot load the client's certificate and key from {place or 'this file'}: {error}; "
+            f"cannot load the client's certificate and key from {location or 'this file'}: {error}; "
             "both must be PEM, and an encrypted key needs ssl.key.password"
         ) from None
 

@@ -195,9 +195,9 @@ def contained(prefix: str = "") -> Iterator[None]:
     except WoodpeckerError:
         raise
     except Exception as error:
-        place = traceback.extract_tb(error.__traceback__)[-1]
+        frame = traceback.extract_tb(error.__traceback__)[-1]
         raise WoodpeckerError(
-            f"{prefix}unexpected {type(error).__name__} in {place.name}, line {place.lineno}: {error}; "
+            f"{prefix}unexpected {type(error).__name__} in {frame.name}, line {frame.lineno}: {error}; "
             "if it repeats, report it as a bug"
         ) from error
 

@@ -35,21 +35,21 @@ async def find_difference(
     return min((at for at in ours.keys() & theirs if ours[at] != theirs[at]), default=None)
 
 
-async def _last_batch(place: RemotePartition, offsets: range) -> Messages:
+async def _last_batch(partition: RemotePartition, offsets: range) -> Messages:
     """Look back in growing steps, because markers and aborted messages leave gaps at the end."""
     last, end, back = Messages(), offsets.stop, 1
     while not last and end > offsets.start:
         offset = begin = max(offsets.start, end - back)
         while offset < end:
-            messages, offset = await _batch_at(place, offset, offsets)
+            messages, offset = await _batch_at(partition, offset, offsets)
             last = messages or last
         end, back = begin, 2 * back
     return last
 
 
-async def _batch_at(place: RemotePartition, offset: int, wanted: range) -> tuple[Messages, int]:
+async def _batch_at(remote: RemotePartition, offset: int, wanted: range) -> tuple[Messages, int]:
     """Return the last wanted messages of the committed batch at or after an offset, and its end."""
-    cluster, partition = place
+    cluster, partition = remote
     # A request for one byte is answered at once, with one whole batch.
     for answer in (await cluster.fetch({partition: offset}, 1, wait_ms=LONGEST_WAIT_MS)).values():
         require(answer.error_code, f"return the messages of {partition} in {cluster.servers}")

@@ -17,7 +17,7 @@ ADVICE = (
 
 
 def _notes(env: Environment) -> PairingNotes:
-    return PairingNotes(env.places.objects(""), env.catalog.store, env.runtime)
+    return PairingNotes(env.adapters.objects(""), env.catalog.store, env.runtime)
 
 
 async def is_current(env: Environment) -> bool:
@@ -54,7 +54,7 @@ async def refuse_second(env: Environment) -> None:
     notes, store = _notes(env), env.catalog.store
     if not isinstance(store, Clustered):
         return
-    store_id = await store_at(env.places.objects("")) or ""
+    store_id = await store_at(env.adapters.objects("")) or ""
     for other in await notes.noted():
         if other.objects == notes.own.objects and await store.has_twin(other.metadata, store_id):
             raise InvalidRequest(
@@ -66,4 +66,4 @@ async def refuse_second(env: Environment) -> None:
 async def adopt(env: Environment) -> None:
     """Open this metadata to other clients, and close all other metadata to them."""
     await _notes(env).adopt()
-    await restore_marker(env.places.objects(""), env.catalog.store)
+    await restore_marker(env.adapters.objects(""), env.catalog.store)

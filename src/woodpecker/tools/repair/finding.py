@@ -206,7 +206,7 @@ def _guess(env: Environment, log_id: str, noted: Manifest | None, name_on_nodes:
     if noted is not None:
         # An import that may be incomplete must not pass for the whole log.
         return replace(noted, name=generated_name(log_id)) if is_reservation(noted) else noted
-    mode = Kind.QUORUM if name_on_nodes else env.places.default_kind
+    mode = Kind.QUORUM if name_on_nodes else env.adapters.default_kind
     return Manifest(
         name=name_on_nodes or generated_name(log_id),
         log_id=log_id,
@@ -219,14 +219,14 @@ async def _logs_with_data(env: Environment) -> tuple[dict[str, str], bool]:
     """Return the ids, with the names that nodes know, and whether other stores use this bucket."""
     found: dict[str, str] = {}
     deleted, is_shared = set(), False
-    async for page in env.places.objects("").list(""):
+    async for page in env.adapters.objects("").list(""):
         for info in page:
             top, key, note = (
                 info.key.split("/")[0],
                 keys.parse_object(info.key),
                 notes.parse(info.key),
             )
-            is_shared |= info.key.startswith(keys.PLACE_MARKERS)
+            is_shared |= info.key.startswith(keys.STORAGE_MARKERS)
             if note is not None and note.kind == notes.DELETED:
                 deleted.add(top)
             elif note or (key and not (isinstance(key, keys.BlockKey) and is_mark_size(info.size))):

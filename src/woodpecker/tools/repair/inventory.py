@@ -67,7 +67,7 @@ async def take_inventory(env: Environment, manifest: Manifest) -> Inventory:
 async def _search_bucket(
     env: Environment, manifest: Manifest, storage: int, found: Inventory
 ) -> None:
-    objects = env.places.objects(manifest.storages[storage])
+    objects = env.adapters.objects(manifest.storages[storage])
     first, wanted = floor_of(manifest, manifest.log_id), []
     async for page in objects.list(keys.log_prefix(manifest.log_id)):
         for info in page:

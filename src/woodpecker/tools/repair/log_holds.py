@@ -119,7 +119,7 @@ class Journals:
         """Delete the notes of those that have not returned, so that no later repair waits for them."""
         registered = {one.node for one in self._records}
         if gone := [notes.journal(one) for one in self.expected if one.node not in registered]:
-            await self._env.places.objects("").delete(gone)
+            await self._env.adapters.objects("").delete(gone)
 
 
 async def pause_retention(env: Environment, log: Manifest) -> None:

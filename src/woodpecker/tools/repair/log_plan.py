@@ -127,7 +127,7 @@ async def _check_journals(
 async def _unreached(env: Environment, base: Manifest, search: Search, found: Inventory) -> str:
     """Name a place that may hold unsealed segments and could not be searched, if there is one."""
     storage = base.storages[base.storage]
-    kinds = search.locations[0][0], env.places.next_kind(base.options.mode, storage)
+    kinds = search.locations[0][0], env.adapters.next_kind(base.options.mode, storage)
     if Kind.FILE in kinds and keeper_of(env, Kind.FILE, storage) is None:
         return "its writer's --buffer"
     last = base.open_segment
@@ -228,5 +228,5 @@ async def _lost_end(env: Environment, plan: LogPlan, found: Inventory) -> str:
     if last is None and found.floor - 1 > last_id:
         # The released segments were empty, unless a version without notes has trimmed them.
         key = notes.name_prefix(base.name) + base.log_id
-        is_lost |= await env.places.objects("").head(key) is None
+        is_lost |= await env.adapters.objects("").head(key) is None
     return f"the entries from segment {last_id + 1} on were not found" if is_lost else ""

@@ -142,7 +142,7 @@ async def is_nameless(env: Environment, name: str) -> bool:
     """Return whether a log that has no manifest yet has a generated name, and checkpoints."""
     if (found := re.fullmatch("recovered-([0-9a-f]{32})", name)) is None:
         return False
-    pages = env.places.objects("").list(keys.objects_prefix(found[1]) + checkpoints.PREFIX)
+    pages = env.adapters.objects("").list(keys.objects_prefix(found[1]) + checkpoints.PREFIX)
     return any([page async for page in pages])
 
 

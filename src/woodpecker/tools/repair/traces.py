@@ -65,7 +65,7 @@ async def _ends_in_journals(env: Environment, log: Manifest) -> bool:
 
 async def sign_of_other_metadata(env: Environment) -> str:
     """Say why this empty metadata is probably not the store's, or return "" [C632]."""
-    store, store_id = env.catalog.store, await store_at(env.places.objects("")) or ""
+    store, store_id = env.catalog.store, await store_at(env.adapters.objects("")) or ""
     if (directory := _directory(env)) and (file := directory / SQLITE_FILE).exists():
         own = SqliteMetadata(file, env.runtime, read_only=True)
         try:
@@ -84,5 +84,5 @@ async def sign_of_other_metadata(env: Environment) -> str:
 
 
 def _directory(env: Environment) -> Path | None:
-    scheme, _, path = env.places.objects("").url.partition("://")
+    scheme, _, path = env.adapters.objects("").url.partition("://")
     return Path(unquote(path)).parent if scheme == "file" else None

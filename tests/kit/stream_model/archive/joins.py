@@ -214,7 +214,7 @@ class JoinModel(Model[State]):
 
     def _begin(self, state: State) -> Moves:
         slices, start = state.fold.archives.of(VCID).slices, state.fold.offsets[VCID].start
-        old = tuple(one.place for one in slices)
+        old = tuple(one.location for one in slices)
         left = tuple(
             (one.token, number)
             for one in slices

@@ -243,7 +243,7 @@ class ArchiveModel(Model[State]):
                 since_ms = UNDATED if self.rules.dates_when_recording else state.now_ms
             clean_offset = newest.offset + 1
         slices = (stories.slice_of(stored.token, messages, since_ms),) if messages else ()
-        old = tuple(one.place for one in before.slices)
+        old = tuple(one.location for one in before.slices)
         yield "rewrites the slices", Work(Replacement(VCID, old, slices, clean_offset), stored)
 
     def _recorded(self, leader: Leader, now_ms: int) -> int:

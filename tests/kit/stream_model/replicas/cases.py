@@ -22,7 +22,7 @@ from tests.kit.stream_model.replicas.saving import (
 )
 
 from woodpecker.log.rules import channel_snapshots
-from woodpecker.log.rules.channel_snapshots import Head, Place
+from woodpecker.log.rules.channel_snapshots import Head, SnapshotPosition
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Front
@@ -49,7 +49,7 @@ _GROWS_AT = {MOVING: 2, GROWING: 4, STRADDLING: 1, CHAINED: 0}
 
 
 def _by_sum(
-    kept: Kept, new: Head, keep: int, invalid: Kept, newest: Sequence[Place]
+    kept: Kept, new: Head, keep: int, invalid: Kept, newest: Sequence[SnapshotPosition]
 ) -> Kept | None:
     is_behind = sum(one.seq for one in new.places) < sum(one.seq for one in newest)
     return None if is_behind else channel_snapshots.listed(kept, new, keep, invalid, ())
@@ -59,7 +59,9 @@ def _by_number(kept: Kept, new: Head, keep: int, invalid: Kept, _: object) -> Ke
     return channel_snapshots.listed(kept, new, keep, invalid, ())
 
 
-def _any_number(kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[Place]) -> Kept | None:
+def _any_number(
+    kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[SnapshotPosition]
+) -> Kept | None:
     return (new.snapshot, *kept)[:keep] if channel_snapshots.covers(new.places, newest) else None
 
 
@@ -75,7 +77,9 @@ def _oldest(kept: Kept, _: int) -> StoredSnapshot | None:
     return kept[-1] if kept else None
 
 
-def _same_number(kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[Place]) -> Kept | None:
+def _same_number(
+    kept: Kept, new: Head, keep: int, _: Kept, newest: Sequence[SnapshotPosition]
+) -> Kept | None:
     is_late = bool(kept) and new.snapshot.seq < kept[0].seq
     return None if is_late else _any_number(kept, new, keep, (), newest)
 

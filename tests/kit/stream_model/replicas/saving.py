@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tests.kit.model.checker import Model
 
 from woodpecker.log.rules import channel_snapshots as rules
-from woodpecker.log.rules.channel_snapshots import Head, Owner, Place
+from woodpecker.log.rules.channel_snapshots import Head, Owner, SnapshotPosition
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 
 OWNER = Owner(replica="state", channel="rows", created_tick=1)
@@ -177,8 +177,8 @@ def _name(snapshot: StoredSnapshot) -> str:
     return rules.head_name(OWNER.name, snapshot)
 
 
-def _places(seqs: Seqs) -> tuple[Place, ...]:
-    return tuple(map(Place, seqs))
+def _places(seqs: Seqs) -> tuple[SnapshotPosition, ...]:
+    return tuple(map(SnapshotPosition, seqs))
 
 
 def _covers(seqs: Sequence[int], others: Sequence[int]) -> bool:

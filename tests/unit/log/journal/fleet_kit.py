@@ -40,7 +40,7 @@ from woodpecker.testing.virtual import VirtualRuntime
 FILE_BYTES = 1 << 20
 
 
-class QuorumPlaces:
+class QuorumAdapters:
     """One bucket and the nodes."""
 
     default_kind = Kind.QUORUM
@@ -106,7 +106,7 @@ class Fleet:
             runtime=self.runtime,
             observer=SILENT,
             catalog=Catalog(records, self.runtime),
-            places=QuorumPlaces(objects, segments),
+            adapters=QuorumAdapters(objects, segments),
         )
         process = Process(env=env, directory=directory, metadata=metadata, objects=faults)
         for close in (transport.close, directory.close, segments.close):

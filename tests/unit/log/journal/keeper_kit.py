@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 from tests.kit.faulty import Faults, FaultyMetadata, FaultyObjectStore
-from tests.unit.log.background_kit import MemoryPlaces
+from tests.unit.log.background_kit import MemoryAdapters
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.log.environment import Environment
@@ -21,7 +21,14 @@ from woodpecker.log.metadata.catalog import Catalog
 from woodpecker.log.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.log.rules.commands import CreateLog
 from woodpecker.log.rules.ids import Kind, State
-from woodpecker.log.rules.manifest import Ensemble, Manifest, Member, Options, Place, Segment
+from woodpecker.log.rules.manifest import (
+    Ensemble,
+    Manifest,
+    Member,
+    Options,
+    Segment,
+    SegmentLocation,
+)
 from woodpecker.log.rules.segment_copy import Identity
 from woodpecker.log.segments.base import ReadManifest, SegmentRef, SegmentWriter
 from woodpecker.log.segments.object.store import ObjectSegments
@@ -132,7 +139,7 @@ class ToldSegments(ObjectSegments):
 
     async def prepare(  # type: ignore[override]
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[Place | None, SegmentWriter]:
+    ) -> tuple[SegmentLocation | None, SegmentWriter]:
         _, writer = await super().prepare(
             log_id, segment, read_manifest=read_manifest, timeout_ms=timeout_ms
         )
@@ -146,7 +153,7 @@ class ToldSegments(ObjectSegments):
         self._cell.tell(ref.name)
 
 
-class Places(MemoryPlaces):
+class Adapters(MemoryAdapters):
     """One bucket; blocks of kind quorum."""
 
     def check_kind(self, kind: Kind, storage: str) -> None:
@@ -185,7 +192,7 @@ class Cell:
             runtime=self.runtime,
             observer=SILENT,
             catalog=Catalog(records, self.runtime),
-            places=Places(store, ToldSegments(store, self)),
+            adapters=Adapters(store, ToldSegments(store, self)),
         )
 
     def start(self, *nodes: str) -> None:

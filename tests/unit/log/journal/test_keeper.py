@@ -563,7 +563,7 @@ async def test_an_upload_writes_the_object_of_a_segment_that_is_still_open() -> 
         assert found.end is not None
         await cell.keepers["n1"].upload("orders", log.log_id, segment.id, found.end)
         key = keys.sealed(log.log_id, segment.id, found.end.seq, found.end.digest)
-        assert await cell.client.places.objects("").head(key) is not None
+        assert await cell.client.adapters.objects("").head(key) is not None
         assert (await cell.states())[-1] is OPEN
 
 
@@ -622,7 +622,7 @@ async def test_an_upload_of_a_segment_that_is_dropped_meanwhile_leaves_nothing(
             nothing = replace(found, end=None)
             await close_at(cell.client, "orders", manifest, owner, nothing, manifest.register)
 
-        objects = cell.client.places.objects("")
+        objects = cell.client.adapters.objects("")
         key = keys.sealed(log.log_id, segment.id, found.end.seq, found.end.digest)
         monkeypatch.setattr(keeper_module, "write_sealed", beside_another)
         with pytest.raises(NotFound, match="dropped meanwhile"):
@@ -642,7 +642,7 @@ async def test_sealed_objects_are_given_out_in_ranges() -> None:
         await cell.settle()
         manifest = await cell.client.catalog.read("orders")
         key = sealed_key(manifest, manifest.segments[0])
-        whole, _ = await cell.client.places.objects("").get(key)
+        whole, _ = await cell.client.adapters.objects("").get(key)
         whole = bytes(whole)
         get = cell.keepers["n1"].get_object
         for start, length, expected in (

@@ -49,7 +49,7 @@ def test_the_index_answers_like_a_list(seed):
     for header, place in zip(headers, places, strict=True):
         index.append(header, place)
     end_seq, numbers = headers[-1].end_seq, range(len(headers))
-    assert [index.place(n) for n in numbers] == places
+    assert [index.address(n) for n in numbers] == places
     assert [index.size(n) for n in numbers] == [header.size_bytes for header in headers]
     assert [index.file(n) for n in numbers] == [file for file, _ in places]
     for seq in range(headers[0].base_seq, end_seq + 3):
@@ -63,7 +63,7 @@ def test_the_index_answers_like_a_list(seed):
         full = [n for n in numbers if headers[n].end_seq <= lac + 1 and headers[n].base_seq <= lac]
         assert index.confirmed(lac, end_seq) == max(full, default=-1), lac
     index.move(0, (5, 80))
-    assert index.place(0) == (5, 80)
+    assert index.address(0) == (5, 80)
     index.truncate(1)
     assert len(index) == 1
 

@@ -89,7 +89,7 @@ async def test_damage_on_the_disk_is_told_never_shown():
     async with Lab(cache_bytes=0) as lab:
         writer = lab.writer()
         await writer.write(lab.node, 3, 5000)
-        file, offset = lab.node.copies.logs[LOG].copies[0].index.place(1)
+        file, offset = lab.node.copies.logs[LOG].copies[0].index.address(1)
         lab.disk.flip(file, offset + 3000)
         _, blocks = await writer.read(lab.node, max_bytes=1)
         assert blocks == writer.blocks[:1]

@@ -13,10 +13,10 @@ from woodpecker.log.rules.keeping import (
     FORGET_ALL,
     SEAL_STEP_MS,
     closed_here,
+    ensemble_index,
     first_closed,
     floor_of,
     may_close,
-    place_of,
     seal_delay_ms,
 )
 from woodpecker.log.rules.manifest import End, Ensemble, Grave, Manifest, Member, Sealed, Segment
@@ -78,11 +78,11 @@ def test_a_log_is_gone_only_if_a_grave_or_its_tombstone_says_so() -> None:
 
 
 def test_members_are_known_by_name_and_incarnation() -> None:
-    assert place_of(ME, OPEN) == 1
-    assert place_of(ME, segment(3, State.OPEN, incarnation="before")) == 1
-    assert place_of(ME, segment(3, State.OPEN, incarnation="other")) is None
-    assert place_of(structs.replace(ME, node="n9"), OPEN) is None
-    assert place_of(ME, segment(3, State.OPEN, kind=Kind.FILE)) is None
+    assert ensemble_index(ME, OPEN) == 1
+    assert ensemble_index(ME, segment(3, State.OPEN, incarnation="before")) == 1
+    assert ensemble_index(ME, segment(3, State.OPEN, incarnation="other")) is None
+    assert ensemble_index(structs.replace(ME, node="n9"), OPEN) is None
+    assert ensemble_index(ME, segment(3, State.OPEN, kind=Kind.FILE)) is None
 
 
 def test_what_is_closed_here() -> None:

@@ -17,7 +17,7 @@ from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.rules.manifest import (
     Anchor,
     End,
-    FilePlace,
+    FileLocation,
     Manifest,
     Options,
     PageRef,
@@ -116,7 +116,7 @@ def sealed_segment(number: int) -> Segment:
         token=DIGEST,
         base_seq=base,
         prev_digest=DIGEST,
-        place=FilePlace(host=DIGEST, boot=DIGEST, buffer=DIGEST),
+        place=FileLocation(host=DIGEST, boot=DIGEST, buffer=DIGEST),
         end=End(block=10_000, seq=base + 10_000_000_000, digest=DIGEST),
         sealed=Sealed(
             key=keys.sealed(LOG, number, base + 10_000_000_000, DIGEST),

@@ -17,7 +17,7 @@ from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable
 from woodpecker.log.disk.direct_file import DataFile
 from woodpecker.log.rules.ids import ZERO_DIGEST, Kind, State
-from woodpecker.log.rules.manifest import FilePlace, Segment
+from woodpecker.log.rules.manifest import FileLocation, Segment
 from woodpecker.log.segments.file import append as file_append
 from woodpecker.log.segments.file import index as file_index
 from woodpecker.log.segments.file.store import FileSegments
@@ -241,7 +241,7 @@ async def test_a_reader_is_woken_by_another_process_and_reads_on_after_its_death
 
 def _open_elsewhere(log, *, host, boot, buffer):
     """As the writer's process has it in its manifest."""
-    place = FilePlace(host=host, boot=boot, buffer=buffer)
+    place = FileLocation(host=host, boot=boot, buffer=buffer)
     log.put(
         Segment(
             id=0, kind=Kind.FILE, state=State.OPEN, epoch=1, token=f"{1:032x}", base_seq=0,

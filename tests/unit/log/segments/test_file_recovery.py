@@ -14,7 +14,7 @@ from woodpecker.base.runtime.runtime import SystemRuntime
 from woodpecker.errors import Corrupt, Fenced, InvalidRequest, NotFound, Unavailable
 from woodpecker.log.formats.block import HEADER_BYTES
 from woodpecker.log.rules.file_rules import UNIT_BYTES, padded
-from woodpecker.log.rules.manifest import FilePlace
+from woodpecker.log.rules.manifest import FileLocation
 from woodpecker.log.rules.register import GrantProducer
 from woodpecker.log.segments.base import SegmentRef
 from woodpecker.log.segments.file import append as file_append
@@ -513,7 +513,7 @@ async def test_ids_are_made_once_and_kept(directory):
         await segment.writer.abandon()
         await store.close()
     assert places[0] == places[1]
-    assert places[0] == FilePlace(
+    assert places[0] == FileLocation(
         host=places[0].host,
         boot=file_place.boot_id(),
         buffer=(directory / "buffer-id").read_text().strip(),

@@ -153,7 +153,7 @@ async def test_a_full_share_is_trimmed_and_its_log_deleted(tmp_path, mount, monk
             full.setattr(os, "write", write)
             full.setattr(DiskReserve, "_free_bytes", free_bytes)
             with pytest.raises(wp.Unavailable, match="free space"):
-                await client.environment.places.objects("").create("a/0", bytes(1000))
+                await client.environment.adapters.objects("").create("a/0", bytes(1000))
             assert (await log.trim(before=1)).trim_point == 1
             await client.delete_log("orders")
     assert free_bytes() == 0

@@ -108,7 +108,7 @@ def test_a_round_that_began_at_another_end_is_refused():
 def test_a_replacement_needs_all_its_slices_and_the_same_policy():
     log, (first, second) = two_slices()
     merged = structs.replace(second, token=8, at=0, first_offset=0, first_seq=first.first_seq)
-    change = Replacement(1, (first.place, second.place), (merged,), clean_offset=5)
+    change = Replacement(1, (first.location, second.location), (merged,), clean_offset=5)
     assert archive.may_replace(log.fold, change, DEFAULT_POLICY)
     assert not archive.may_replace(log.fold, change, Policy(compact=True))
     before = log.fold.copy()
@@ -132,7 +132,7 @@ def test_the_largest_changes_are_split_into_records_that_fit_a_column():
     slices = [Slice(big - number, *[big] * 14, True) for number in range(archive.MOST_SLICES)]
     objects = {one.token: ArchiveObject(one.token, big, 200, big) for one in slices}
     changes = [Extension(big, big, big, big, big, (one,)) for one in slices * 4]
-    changes += [Replacement(big, tuple(one.place for one in slices), tuple(slices), big)] * 2
+    changes += [Replacement(big, tuple(one.location for one in slices), tuple(slices), big)] * 2
     records = list(archive.records_of(changes, objects))
     assert [one for each in records for one in each.extensions + each.replacements] == changes
     for record in records:

@@ -63,7 +63,7 @@ def test_a_slice_is_found_by_its_last_message_but_not_by_its_end():
     ],
 )
 def test_slices_are_found_only_if_they_follow_each_other_whatever_the_hint(wanted, number, like):
-    assert archives()[1].find(tuple(one.place for one in wanted), like) == number
+    assert archives()[1].find(tuple(one.location for one in wanted), like) == number
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_slices_are_found_only_if_they_follow_each_other_whatever_the_hint(wante
 )
 def test_a_replacement_leaves_its_neighbours_in_place(old, new, after):
     table = archives()
-    assert table.replace(Replacement(1, tuple(one.place for one in old), new)) == old
+    assert table.replace(Replacement(1, tuple(one.location for one in old), new)) == old
     assert table[1] == Archive(50, 400, 0, sum(one.content_bytes for one in after), after)
 
 
@@ -86,7 +86,7 @@ def test_what_compaction_has_noted_survives_later_rounds_and_merges():
     table.extend(Extension(1, 0, 30, 200, 30, (A, B), is_partial=True))
     assert not table.follow_log
     table.replace(Replacement(1, (), (), clean_offset=150, tombstones_end=(22, 1)))
-    table.replace(Replacement(1, (A.place,), NEW[:1]))
+    table.replace(Replacement(1, (A.location,), NEW[:1]))
     table.extend(Extension(1, 30, 45, 300, 45, (C,)))
     table.extend(Extension(2, 0, 45, 400, 45, (D,), is_partial=True))
     assert table[1] == Archive(45, 300, 150, 51, (NEW[0], B, C), (22, 1))

@@ -63,7 +63,7 @@ def test_creating_and_deleting_channels() -> None:
     made = channel.create(7)
     again = orders.judge_create(channel.fold, 7, create, settings=DEFAULTS)
     assert isinstance(again, Written)
-    assert again.place.seq == made.seq
+    assert again.position.seq == made.seq
     small = StreamSettings(vchannels_per_pchannel=1)
     assert kind_of(orders.judge_create(channel.fold, 8, create, settings=small)) is ErrorCode.LATER
     assert orders.judge_delete(channel.fold, 7) == Write(body=Delete(), vcid=7)
@@ -102,7 +102,7 @@ def test_a_broadcast_is_written_once_for_each_channel() -> None:
     first = channel.control(broadcast, vcid=1)
     again = orders.judge_broadcast(channel.fold, 1, broadcast)
     assert isinstance(again, Written)
-    assert again.place.seq == first.seq
+    assert again.position.seq == first.seq
     assert isinstance(orders.judge_broadcast(channel.fold, 2, broadcast), Write)
     assert kind_of(orders.judge_broadcast(channel.fold, 3, broadcast)) is ErrorCode.GONE
     channel.control(Broadcast(id=8, floor=8), vcid=2)

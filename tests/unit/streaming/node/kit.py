@@ -69,7 +69,7 @@ class Site:
             runtime=self.runtime,
             observer=SILENT,
             catalog=Catalog(self.store, self.runtime),
-            places=self,
+            adapters=self,
         )
 
         async def opener() -> Environment:

@@ -72,12 +72,12 @@ class MadeUp:
             end_offset=last.end_offset, end_seq=last.end_seq, last_tick=last.last_tick,
         )  # fmt: skip
         self._store([made])
-        change = Replacement(job.vcid, tuple(one.place for one in job.old), (made,))
+        change = Replacement(job.vcid, tuple(one.location for one in job.old), (made,))
         assert self.fold.archives[job.vcid].find(change.old) is not None, "jobs overlap"
         self.fold.archive_objects.drop_slices(self.fold.archives.replace(change), self.tick)
 
     def damage(self, one, vcid=VCID):
-        self.leader.archive.damaged.add(vcid, one.place, "made up")
+        self.leader.archive.damaged.add(vcid, one.location, "made up")
 
     async def fresh(self):
         return ranges_of(await self.planner.fresh_jobs())

@@ -317,7 +317,7 @@ async def rewrite(member, change):
     for entry in filter(None, map(change, await entries_of(member))):
         writer.add(entry)
     with leader.archive.new_object() as new:
-        replacement = Replacement(VCID, tuple(one.place for one in old), (new.add(writer),))
+        replacement = Replacement(VCID, tuple(one.location for one in old), (new.add(writer),))
         await write_object(member, new)
         assert leader.archive.replace([replacement], [new], {VCID: fold.policies.of(VCID)})
     await leader.log.objects.delete(*names)

@@ -71,7 +71,7 @@ async def test_a_short_object_is_corrupt_and_one_that_is_no_longer_used_is_not_f
         with pytest.raises(NotFound):
             await archive.read(unused)
         assert list(await archive.read_many([last, unused])) == []
-        assert list(await archive.read_many([first, unused])) == [first.place]
+        assert list(await archive.read_many([first, unused])) == [first.location]
 
 
 @on_virtual_time
@@ -80,12 +80,12 @@ async def test_any_slices_can_be_read_together():
         await fill(member, producing, 6)
         await fill(member, producing, 4)
         slices = slices_of(member)
-        whole = {one.place: await bytes_of(cluster, member, one) for one in slices}
+        whole = {one.location: await bytes_of(cluster, member, one) for one in slices}
         for count in range(len(slices) + 1):
             for some in combinations(reversed(slices), count):
                 before = archive_reads(member)
                 found = await member.leader.archive.read_many(some)
-                assert found == {one.place: whole[one.place] for one in some}
+                assert found == {one.location: whole[one.location] for one in some}
                 assert archive_reads(member) - before == len({one.token for one in some})
 
 
@@ -127,7 +127,7 @@ async def test_changes_that_the_archive_has_overtaken_are_not_recorded():
         )
         assert archive.extend([stale, fresh], []) == [fresh]
         assert fold.archives[VCID].end_seq < fold.archives[OTHER].end_seq == fresh.end_seq
-        gone, listed = (Replacement(VCID, (one.place,), ()) for one in (first, third))
+        gone, listed = (Replacement(VCID, (one.location,), ()) for one in (first, third))
         assert archive.replace([listed], [], {VCID: Policy(version=1)}) == []
         assert archive.replace([gone, listed], [], {VCID: Policy()}) == [listed]
         assert slices_of(member) == (second,)
@@ -234,14 +234,14 @@ async def test_a_damaged_slice_is_left_alone_for_a_while_and_forgotten_unless_it
     )
     assert not damaged.any_of([sound, once])
     for one in (once, again):
-        damaged.add(0, one.place, "an error")
+        damaged.add(0, one.location, "an error")
     await asyncio.sleep(9)
     assert [damaged.has(one) for one in (sound, once, again)] == [False, True, True]
     assert (damaged.any_of([sound]), damaged.any_of([sound, once])) == (False, True)
     assert (damaged.has_any(0), damaged.has_any(1)) == (True, False)
     await asyncio.sleep(2)
     assert (damaged.has(once), damaged.count()) == (False, 2)
-    damaged.add(0, again.place, "an error")
+    damaged.add(0, again.location, "an error")
     await asyncio.sleep(9.5)
     assert (damaged.has(again), damaged.count()) == (True, 1)
 
@@ -251,9 +251,9 @@ async def test_a_slice_that_is_no_longer_listed_does_not_count_as_damaged(caplog
     fold = a_fold([10, 10, 10])
     damaged = DamagedSlices("log", fold, VirtualRuntime(), retry_ms=10_000)
     first, second, _ = fold.archives[0].slices
-    damaged.add(0, first.place, "an error")
+    damaged.add(0, first.location, "an error")
     fold.archives.drop_below(0, 0, second.end_offset)
-    damaged.add(0, second.place, "an error")
+    damaged.add(0, second.location, "an error")
     assert (damaged.has(second), damaged.count(), len(caplog.records)) == (False, 0, 1)
 
 

@@ -189,7 +189,7 @@ async def replace_first_slice(member, entries, change_row=lambda row: row):
         made, index = joined_slice(VCID, [old], [change_row(first), *others], new.token, 0)
         new.add_made(VCID, made, [index, *blocks])
         await write_object(member, new)
-        assert store.replace([Replacement(VCID, (old.place,), (made,))], [new], {VCID: Policy()})
+        assert store.replace([Replacement(VCID, (old.location,), (made,))], [new], {VCID: Policy()})
 
 
 @pytest.mark.parametrize("field", ["offset", "seq", "tick"])

@@ -35,7 +35,7 @@ class SiteWithJournals(Site):
     def __init__(self, cluster: ClusterWithJournals, number: int) -> None:
         super().__init__(cluster, number)
         self.name = f"site{number}"
-        self._on_journals = cluster.fleet.client(self.name).places.segments(Kind.QUORUM, "")
+        self._on_journals = cluster.fleet.client(self.name).adapters.segments(Kind.QUORUM, "")
 
     def segments(self, kind: Kind, storage: str):
         return self._on_journals if kind is Kind.QUORUM else super().segments(kind, storage)

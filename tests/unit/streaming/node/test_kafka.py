@@ -213,7 +213,7 @@ async def test_the_next_owner_finds_offsets_and_times_by_the_index(
         await cluster.assign(other)
         after = await opened(cluster, other)
         for offset in range(200):
-            place, _ = await other.leader.index.place_of_offset(VCID, offset)
+            place, _ = await other.leader.index.start_of_offset(VCID, offset)
             assert offset - 30 <= place <= offset + 3, "near it, and never beyond"
             found = await after.fetch(offset, 1, 1_000)
             assert [one.base_offset for one in found.batches] == [offset]

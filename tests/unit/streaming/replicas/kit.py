@@ -116,7 +116,7 @@ async def damage(db, number, suffix="-000000", *, is_missing=False):
     names = [one.name for one in await db.saved.objects.list()]
     (name,) = [one for one in names if f"/{number:020}-" in one and one.endswith(suffix)]
     data = bytes(await db.saved.objects.get(name))
-    objects = db.store.environment.places.objects("")
+    objects = db.store.environment.adapters.objects("")
     await objects.delete([keys.caller_object(db.saved.log_id, name)])
     if not is_missing:
         await db.saved.objects.put(name, data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])

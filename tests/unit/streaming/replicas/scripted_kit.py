@@ -143,7 +143,7 @@ class Channel(Layout):
             self.reader.finish(step)
             if step.messages:
                 self.lists.append([one.payload.decode() for one in step.messages])
-                self.places_after.append([*self.reader.places])
+                self.places_after.append([*self.reader.positions])
 
     @asynccontextmanager
     async def followed(self, skipped=()):

@@ -265,7 +265,7 @@ async def test_a_growth_is_followed_at_once_also_while_a_partition_stands_at_a_b
         added.tick = 100
         channel.barrier(1, [0, 1], written=[1])
         assert await channel.applied() == ["a", "added", "X1"]
-        assert len(channel.reader.places) == 3
+        assert len(channel.reader.positions) == 3
 
 
 # --- barriers ---

@@ -25,7 +25,7 @@ from tests.unit.tools.backup.kit import back_up, restored
 
 import woodpecker as wp
 from woodpecker.log.replicas.channel_snapshots import SnapshotLog
-from woodpecker.log.rules.channel_snapshots import NOTHING, Place
+from woodpecker.log.rules.channel_snapshots import NOTHING, SnapshotPosition
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.replicas.snapshots import Snapshots, needless_tombstones
@@ -382,7 +382,7 @@ async def test_old_metadata_is_reported_and_not_taken_for_a_damaged_snapshot(mon
         (NOTHING, Position(5, 2), None, (5, 2)),
         (NOTHING, None, Position(5, 2), (5, 2)),
         (NOTHING, Position(5, 2), Position(7, 1), (7, 1)),
-        (Place(3, tombstones_end=(2, 1)), Position(5), Position(7), (2, 1)),
+        (SnapshotPosition(3, tombstones_end=(2, 1)), Position(5), Position(7), (2, 1)),
     ],
 )
 def test_only_an_empty_state_does_without_the_tombstones_whose_values_are_gone_now(

@@ -23,7 +23,7 @@ async def a_store(url="memory://", **options):
 class Store:
     def __init__(self, client):
         self.client, self.env = client, client.environment
-        self.records, self.objects = self.env.catalog.store, self.env.places.objects("")
+        self.records, self.objects = self.env.catalog.store, self.env.adapters.objects("")
 
     async def write(self, name, *segments, **options):
         """Write a segment for each text, with a block for each of its letters."""

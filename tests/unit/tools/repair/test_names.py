@@ -87,7 +87,7 @@ async def test_data_that_may_be_another_stores_is_left_alone():
         await store.forget_notes()
         await store.put_back()
         await store.write("a", "ours")
-        await store.objects.create(keys.place_marker("f" * 32), b"")
+        await store.objects.create(keys.storage_marker("f" * 32), b"")
         await store.put_back()
         data = await store.listed(foreign.log_id)
         assert foreign.log_id in (await store.repair()).unknown[-1]

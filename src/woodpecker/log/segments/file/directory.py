@@ -23,7 +23,7 @@ from woodpecker.base.host.permissions import FILE_MODE, fit_in
 from woodpecker.base.host.syncs import sync_file
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.log.rules.manifest import FilePlace, Segment
+from woodpecker.log.rules.manifest import FileLocation, Segment
 
 _MACHINE_ID = Path("/etc/machine-id")
 
@@ -42,23 +42,23 @@ class BufferDirectory:
         self._runtime = runtime
         self._read_only = read_only
         self._has_metadata_beside = has_metadata_beside
-        self._place: FilePlace | None = None
+        self._location: FileLocation | None = None
 
-    def place(self) -> FilePlace:
+    def location(self) -> FileLocation:
         """Return the ids of the host, the boot and the directory, creating them on first use.
 
         Raises: OSError. NotFound: the directory is missing, and access is read-only.
         """
-        if self._place is None:
+        if self._location is None:
             if self._read_only:
                 if not self.path.is_dir():
                     raise NotFound(f"buffer directory {self.path} is not there")
             else:
                 make_directory(self.path)
-            self._place = FilePlace(
+            self._location = FileLocation(
                 host=self._host_id(), boot=boot_id(), buffer=self._stored_id("buffer-id")
             )
-        return self._place
+        return self._location
 
     def data_path(self, log_id: str, segment: Segment) -> Path:
         return self.path / log_id / f"{segment.id:012d}-{segment.token}.seg"
@@ -77,16 +77,16 @@ class BufferDirectory:
                 this is an old copy, which does not end where the log does.
             OSError, NotFound.
         """
-        path, place, here = self.data_path(log_id, segment), segment.place, self.place()
-        if place is None:  # prepared, but never opened
+        path, location, here = self.data_path(log_id, segment), segment.place, self.location()
+        if location is None:  # prepared, but never opened
             return path
-        is_same_machine = place.host == here.host or place.boot == here.boot
-        if place.buffer == here.buffer and (is_same_machine or self._has_metadata_beside):
+        is_same_machine = location.host == here.host or location.boot == here.boot
+        if location.buffer == here.buffer and (is_same_machine or self._has_metadata_beside):
             return path
         if not path.exists() and not is_given_up:
             raise Unavailable(
-                f"{path} is not here: it was written on host {place.host}, in buffer directory "
-                f"{place.buffer}; this is host {here.host}, directory {here.buffer}. Connect with the "
+                f"{path} is not here: it was written on host {location.host}, in buffer directory "
+                f"{location.buffer}; this is host {here.host}, directory {here.buffer}. Connect with the "
                 "buffer directory it was written to, or bring that disk back. If it is lost for good, "
                 "`woodpecker log recover NAME --accept-loss` gives up the end of the log"
             )
@@ -94,7 +94,7 @@ class BufferDirectory:
             is_same_machine or self._has_metadata_beside or is_given_up
         ):
             raise Unavailable(
-                f"{path} was written on host {place.host}, where its writer may still be running; this is host "
+                f"{path} was written on host {location.host}, where its writer may still be running; this is host "
                 f"{here.host}. If that machine is off and this is its disk, `woodpecker log recover NAME "
                 "--accept-loss` takes the log over with all that is in the file"
             )

@@ -21,19 +21,19 @@ class Index:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._places: list[Position] = []
+        self._positions: list[Position] = []
         self._seqs: list[int] = []
         self._times: list[int] = []
 
-    def note(self, place: Position, timestamp_us: int) -> None:
+    def note(self, position: Position, timestamp_us: int) -> None:
         """Record a block's position and base timestamp. This is cheap, as most calls do nothing."""
-        if self._places and place.offset < self._places[-1].offset + STRIDE_BYTES:
+        if self._positions and position.offset < self._positions[-1].offset + STRIDE_BYTES:
             return
         with self._lock:
-            if self._places and place.offset <= self._places[-1].offset:
+            if self._positions and position.offset <= self._positions[-1].offset:
                 return
-            self._places.append(place)
-            self._seqs.append(place.seq)
+            self._positions.append(position)
+            self._seqs.append(position.seq)
             self._times.append(timestamp_us)
 
     def before_seq(self, seq: int) -> Position | None:
@@ -45,7 +45,7 @@ class Index:
         return self._at(bisect_left(self._times, timestamp_us))
 
     def _at(self, after: int) -> Position | None:
-        return self._places[after - 1] if after else None
+        return self._positions[after - 1] if after else None
 
 
 class Indexes:

@@ -67,17 +67,19 @@ class FileSource:
         return self._directory.data_path(self._ref.log_id, self._ref.segment)
 
     async def blocks(self, seq: int) -> AsyncIterator[Block]:
-        place = await self._start(lambda: self._find(seq))
+        position = await self._start(lambda: self._find(seq))
         expect_bytes = 0
-        reading = self._read(place, expect_bytes)
+        reading = self._read(position, expect_bytes)
         try:
             while True:
-                found, place = await reading
+                found, position = await reading
                 if not found:
-                    self._resume = place
+                    self._resume = position
                     return
                 expect_bytes = found[-1].header.size_bytes
-                reading = self._read(place, expect_bytes)  # prefetch while the caller handles these
+                reading = self._read(
+                    position, expect_bytes
+                )  # prefetch while the caller handles these
                 for block in found:
                     yield block
         finally:
@@ -85,9 +87,9 @@ class FileSource:
                 reading.exception()  # keep asyncio from logging the error of an unused prefetch
 
     def _read(
-        self, place: Position, expect_bytes: int
+        self, position: Position, expect_bytes: int
     ) -> asyncio.Future[tuple[list[Block], Position]]:
-        return self._start(lambda: self._walk().read(place, self._bound(), expect_bytes))
+        return self._start(lambda: self._walk().read(position, self._bound(), expect_bytes))
 
     async def visible_end(self) -> int:
         if self._ref.segment.end is not None:
@@ -186,12 +188,12 @@ class FileSource:
         if self._resume is not None and self._resume.seq == seq:
             return self._resume
         near = self._index.before_seq(seq) or self._hinted(seq) or self._first
-        place = near
-        for place, header in self._walk().headers(near, self._bound()):
+        position = near
+        for position, header in self._walk().headers(near, self._bound()):
             if header.end_seq > seq or (header.count == 0 and header.base_seq >= seq):
-                return place
-            place = place.after(header)  # noqa: PLW2901  what is left when the headers end
-        return place
+                return position
+            position = position.after(header)  # noqa: PLW2901  what is left when the headers end
+        return position
 
     def _hinted(self, seq: int) -> Position | None:
         """Return the position in the writer's hint if it is below ``seq``, to shorten the search."""
@@ -205,17 +207,17 @@ class FileSource:
         before: tuple[Position, BlockHeader] | None = None
         next_seq: int | None = None
         near = self._index.before_time(timestamp_us) or self._first
-        for place, header in walk.headers(near, bound):
+        for position, header in walk.headers(near, bound):
             if not header.count:
                 continue
             if header.base_timestamp_us >= timestamp_us:
                 next_seq = header.base_seq
                 break
-            before = (place, header)
+            before = (position, header)
         if before is None:
             return next_seq
-        place, header = before
-        block = walk.read(place, bound, padded(header.size_bytes))[0][0]
+        position, header = before
+        block = walk.read(position, bound, padded(header.size_bytes))[0][0]
         inside = block.index_at(timestamp_us)
         return header.base_seq + inside if inside < block.count else next_seq
 
@@ -261,7 +263,7 @@ class FileSource:
         file = DataFile.open(self._directory.find(log_id, segment), os.O_RDONLY)
         try:
             lives = segment.state is State.OPEN and (
-                segment.place.boot == self._directory.place().boot
+                segment.place.boot == self._directory.location().boot
             )
             side_path = self._directory.side_path(log_id, segment)
             owner = owner_of(log_id, segment, segment.place.boot)

@@ -25,7 +25,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Una
 from woodpecker.log.disk.direct_file import NO_ROOM, DataFile
 from woodpecker.log.formats.block import HEADER_BYTES, parse_header
 from woodpecker.log.rules.ids import Kind
-from woodpecker.log.rules.manifest import FilePlace, Segment, placed
+from woodpecker.log.rules.manifest import FileLocation, Segment, placed
 from woodpecker.log.rules.spares import KEEP_MS
 from woodpecker.log.segments.base import ReadManifest, Recovered, SegmentRef, Survey, begun_by
 from woodpecker.log.segments.file.aligned import Buffers
@@ -87,9 +87,9 @@ class FileSegments:
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[FilePlace | None, FileWriter]:
+    ) -> tuple[FileLocation | None, FileWriter]:
         self._check_writable()
-        place, appender = await self._run(
+        location, appender = await self._run(
             lambda: self._prepare(log_id, segment), lambda made: made[1].close(trim=False)
         )
         writer = FileWriter(
@@ -97,7 +97,7 @@ class FileSegments:
         )
         if self._expiry is None:
             self._expire_spares()
-        return place, writer
+        return location, writer
 
     async def recover(self, ref: SegmentRef, *, token: str) -> Recovered:
         self._check_writable()
@@ -179,9 +179,9 @@ class FileSegments:
 
     # ------------------------------------------------------------------ in threads
 
-    def _prepare(self, log_id: str, segment: Segment) -> tuple[FilePlace, Appender]:
+    def _prepare(self, log_id: str, segment: Segment) -> tuple[FileLocation, Appender]:
         is_in_place = self._directory.check_file_system() in IN_PLACE_FILE_SYSTEMS
-        place = self._directory.place()
+        location = self._directory.location()
         data_path = self._directory.data_path(log_id, segment)
         side_path = self._directory.side_path(log_id, segment)
         make_directory(data_path.parent)
@@ -197,12 +197,12 @@ class FileSegments:
         try:
             # Lock first, so that from now on a takeover sees that a writer may be alive.
             assert try_lock(file.fd)
-            side = SideFile.create(side_path, owner_of(log_id, segment, place.boot))
+            side = SideFile.create(side_path, owner_of(log_id, segment, location.boot))
         except BaseException:
             file.close()
             data_path.unlink()
             raise
-        return place, self._make_appender(log_id, segment, file, side)
+        return location, self._make_appender(log_id, segment, file, side)
 
     def _make_appender(
         self, log_id: str, segment: Segment, file: DataFile, side: SideFile
@@ -238,7 +238,7 @@ class FileSegments:
             return self._take_over(ref, accept_loss=True)
         except FileNotFoundError:
             side_path = self._directory.side_path(ref.log_id, ref.segment)
-            boot = self._directory.place().boot
+            boot = self._directory.location().boot
             fence_lost(ref.log_id, ref.segment, side_path=side_path, boot=boot)
             return NOTHING_FOUND
 
@@ -248,7 +248,7 @@ class FileSegments:
             ref.segment,
             data_path=self._directory.find(ref.log_id, ref.segment, is_given_up=accept_loss),
             side_path=self._directory.side_path(ref.log_id, ref.segment),
-            boot=self._directory.place().boot,
+            boot=self._directory.location().boot,
             accept_loss=accept_loss,
         )
 
@@ -293,7 +293,7 @@ class FileSegments:
                 # A reused file begins with a block of an earlier segment.
                 if (header.log_id, header.segment_id) == (log_id, int(number)):
                     segment = begun_by(header, Kind.FILE, token)
-                    found.append(placed(segment, self._directory.place()))
+                    found.append(placed(segment, self._directory.location()))
         return found
 
     def _log_ids(self) -> list[str]:

@@ -29,11 +29,11 @@ class Bound:
     offset: int | None = None
     block: int | None = None
 
-    def allows(self, place: Position) -> bool:
-        """Whether the block at ``place`` may be seen."""
+    def allows(self, position: Position) -> bool:
+        """Whether the block at ``position`` may be seen."""
         if self.offset is not None:
-            return place.offset < self.offset
-        return self.block is not None and place.block < self.block
+            return position.offset < self.offset
+        return self.block is not None and position.block < self.block
 
 
 class Walk:
@@ -47,22 +47,22 @@ class Walk:
     def headers(self, start: Position, bound: Bound) -> Iterator[tuple[Position, BlockHeader]]:
         """Yield each block's position and header from ``start`` on. Raises: OSError, Corrupt."""
         window = Window(self._file, ahead_bytes=_STEP_BYTES)
-        place = start
-        while bound.allows(place):
-            header = self.check(place, window.view(place.offset, HEADER_BYTES))
-            yield place, header
-            place = place.after(header)
+        position = start
+        while bound.allows(position):
+            header = self.check(position, window.view(position.offset, HEADER_BYTES))
+            yield position, header
+            position = position.after(header)
 
-    def check(self, place: Position, view: memoryview) -> BlockHeader:
-        """Parse the header at ``place``. Raises: Corrupt: it is not the expected one."""
-        where = f"{self._file.path}@{place.offset}"
+    def check(self, position: Position, view: memoryview) -> BlockHeader:
+        """Parse the header at ``position``. Raises: Corrupt: it is not the expected one."""
+        where = f"{self._file.path}@{position.offset}"
         header = parse_header(view, where=where)
-        if not self._identity.owns(header) or not place.is_followed_by(header):
+        if not self._identity.owns(header) or not position.is_followed_by(header):
             raise Corrupt(
-                f"{where}: another block than number {place.block} (seq {place.seq}) is here",
+                f"{where}: another block than number {position.block} (seq {position.seq}) is here",
                 where=where,
             )
-        self._index.note(place, header.base_timestamp_us)
+        self._index.note(position, header.base_timestamp_us)
         return header
 
     def whole(
@@ -75,57 +75,57 @@ class Walk:
         Raises: OSError, Corrupt.
         """
         window = Window(self._file, ahead_bytes=ahead_bytes)
-        place = start
-        while bound.allows(place):
-            header = self.check(place, window.view(place.offset, UNIT_BYTES))
-            view = window.view(place.offset, padded(header.size_bytes))
-            block = self._block(place, header, view[: header.size_bytes])
+        position = start
+        while bound.allows(position):
+            header = self.check(position, window.view(position.offset, UNIT_BYTES))
+            view = window.view(position.offset, padded(header.size_bytes))
+            block = self._block(position, header, view[: header.size_bytes])
             padding = bytes(view[header.size_bytes :])
             if padding != bytes(len(padding)):
-                at = place.offset + len(view) - len(padding.lstrip(b"\0"))
+                at = position.offset + len(view) - len(padding.lstrip(b"\0"))
                 where = f"{self._file.path}@{at}"
                 raise Corrupt(f"{where}: padding between blocks is not zero", where=where)
             yield block, view
-            place = place.after(header)
+            position = position.after(header)
 
     def read(
-        self, place: Position, bound: Bound, expect_bytes: int
+        self, position: Position, bound: Bound, expect_bytes: int
     ) -> tuple[list[Block], Position]:
-        """Read verified blocks from ``place`` into a new buffer, and return them and the next
+        """Read verified blocks from ``position`` into a new buffer, and return them and the next
         position.
 
         ``expect_bytes`` is an optional guess of the next block's size, which saves a second read.
 
         Raises: OSError, Corrupt.
         """
-        if not bound.allows(place):
-            return [], place
+        if not bound.allows(position):
+            return [], position
         size = padded(expect_bytes) or BUFFER_BYTES
         # This reads whole blocks, if they are all alike.
         size *= max(1, min(BUFFER_BYTES // size, _MOST_BLOCKS))
         if bound.offset is not None:
-            size = min(size, bound.offset - place.offset)
-        buffer, got = self._load(place.offset, size)
+            size = min(size, bound.offset - position.offset)
+        buffer, got = self._load(position.offset, size)
         blocks: list[Block] = []
         at = 0
-        while bound.allows(place) and at + HEADER_BYTES <= got:
-            header = self.check(place, buffer[at : min(got, at + UNIT_BYTES)])
+        while bound.allows(position) and at + HEADER_BYTES <= got:
+            header = self.check(position, buffer[at : min(got, at + UNIT_BYTES)])
             end = at + header.size_bytes
             if end > got:
                 if blocks:
                     break
-                buffer, got = self._load(place.offset, padded(header.size_bytes))
+                buffer, got = self._load(position.offset, padded(header.size_bytes))
                 end = min(header.size_bytes, got)
-            blocks.append(self._block(place, header, buffer[at:end]))
-            place = place.after(header)
+            blocks.append(self._block(position, header, buffer[at:end]))
+            position = position.after(header)
             at += padded(header.size_bytes)
         if not blocks:
-            self.check(place, buffer[:got])  # this raises, because a whole header is missing
-        return blocks, place
+            self.check(position, buffer[:got])  # this raises, because a whole header is missing
+        return blocks, position
 
-    def _block(self, place: Position, header: BlockHeader, view: memoryview) -> Block:
+    def _block(self, position: Position, header: BlockHeader, view: memoryview) -> Block:
         """As ``Block.parse``, of a block whose header was checked. Raises: Corrupt."""
-        where = f"{self._file.path}@{place.offset}"
+        where = f"{self._file.path}@{position.offset}"
         if len(view) != header.size_bytes or not verify_digest(view):
             raise Corrupt(f"{where}: the block is cut short or fails its checksum", where=where)
         return Block(header, view, where)

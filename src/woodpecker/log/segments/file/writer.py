@@ -81,7 +81,7 @@ class Disk:
             loop = asyncio.get_running_loop()
             self._trimming = loop.call_later(_TRIM_S, self._trim, loop)
 
-    def has_place(self) -> bool:
+    def has_room(self) -> bool:
         """Park idle writers if necessary, and return whether one more may open its files."""
         self._park_down_to(self._open_writers - 1)
         return len(self._open) < self._open_writers
@@ -262,7 +262,7 @@ class FileWriter:
 
     def _try_to_use(self) -> bool:
         """Open the files for a block. False means no free descriptors, or a failed writer."""
-        if self._held or (self._appender.is_parked and not self._disk.has_place()):
+        if self._held or (self._appender.is_parked and not self._disk.has_room()):
             return False
         try:
             self._make_usable()

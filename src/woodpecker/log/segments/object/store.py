@@ -27,7 +27,7 @@ from woodpecker.log.formats.block import HEADER_BYTES, Block, BlockHeader, parse
 from woodpecker.log.rules import fence_walk
 from woodpecker.log.rules.fence_walk import Seen
 from woodpecker.log.rules.ids import Kind
-from woodpecker.log.rules.manifest import End, FilePlace, Segment
+from woodpecker.log.rules.manifest import End, FileLocation, Segment
 from woodpecker.log.rules.register import BlockFacts
 from woodpecker.log.segments.base import (
     ReadManifest,
@@ -62,7 +62,7 @@ class ObjectSegments:
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[FilePlace | None, ObjectSegmentWriter]:
+    ) -> tuple[FileLocation | None, ObjectSegmentWriter]:
         """Probe the store once and return a writer. Nothing is created before the first block.
 
         Raises: InvalidRequest: the store ignores create-if-absent, so that it cannot fence.

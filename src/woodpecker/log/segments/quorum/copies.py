@@ -118,10 +118,10 @@ class Copies:
         for size in message.sizes:
             blocks.append(Block.parse(view[offset : offset + size], where=where))
             offset += size
-        self._check_place(blocks, first if is_dense else NO_BLOCK, where, is_dense=is_dense)
+        self._check_numbers(blocks, first if is_dense else NO_BLOCK, where, is_dense=is_dense)
         return blocks
 
-    def _check_place(
+    def _check_numbers(
         self, blocks: Sequence[Block], first: int, where: str, *, is_dense: bool
     ) -> None:
         segment, before = self.ref.segment, None

@@ -16,7 +16,7 @@ from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerErr
 from woodpecker.log.formats.messages import Tell
 from woodpecker.log.rpc.base import Transport
 from woodpecker.log.rules.ids import Kind
-from woodpecker.log.rules.manifest import Ensemble, Manifest, Place, Segment
+from woodpecker.log.rules.manifest import Ensemble, Manifest, Segment, SegmentLocation
 from woodpecker.log.segments.base import ReadManifest, Recovered, SegmentRef, Survey
 from woodpecker.log.segments.quorum.base import Nodes
 from woodpecker.log.segments.quorum.copies import Copies
@@ -58,7 +58,7 @@ class QuorumSegments:
 
     async def prepare(
         self, log_id: str, segment: Segment, *, read_manifest: ReadManifest, timeout_ms: int
-    ) -> tuple[Place | None, QuorumSegmentWriter]:
+    ) -> tuple[SegmentLocation | None, QuorumSegmentWriter]:
         """Choose the replicas and connect to them. No node stores anything yet.
 
         Raises: Unavailable: too few nodes are reachable, with the reasons. InvalidRequest: they

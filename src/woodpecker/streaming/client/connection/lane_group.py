@@ -25,7 +25,7 @@ L = TypeVar("L", bound=Lane)
 
 
 @dataclass(slots=True)
-class _Place:
+class _Assignment:
     vcid: int
     holder: str
 
@@ -43,7 +43,7 @@ class LaneGroup(Generic[L]):
         self._env = env
         self._make = make
         self._lanes: dict[str, L] = {}
-        self._places: dict[int, _Place] = {}
+        self._assignments: dict[int, _Assignment] = {}
         self._numbers = count(1)
         self._applied: Holders | None = None  # the splits that all places agree with
         self._watching = env.routing.watch(self._follow_splits)
@@ -61,17 +61,17 @@ class LaneGroup(Generic[L]):
     def place(self, pchannel: str, vcid: int) -> tuple[int, L]:
         """Return the number and the lane for a new user of a partition."""
         number, holder = next(self._numbers), self._env.routing.holder(pchannel, vcid)
-        self._places[number] = _Place(vcid, holder)
+        self._assignments[number] = _Assignment(vcid, holder)
         return number, self.of(holder)
 
     def carrier(self, number: int) -> L | None:
         """Return the lane that a user is in, or None if the user has left."""
-        place = self._places.get(number)
-        return None if place is None else self._lanes[place.holder]
+        assignment = self._assignments.get(number)
+        return None if assignment is None else self._lanes[assignment.holder]
 
     def forget(self, number: int) -> None:
         """Note that a user has left."""
-        del self._places[number]
+        del self._assignments[number]
 
     async def close(self) -> None:
         """End all lanes."""
@@ -84,15 +84,15 @@ class LaneGroup(Generic[L]):
         if routing.map.holders is self._applied:
             return
         self._applied = routing.map.holders
-        for number, place in self._places.items():
-            holder = routing.holder(place.holder, place.vcid)
-            if holder == place.holder:
+        for number, assignment in self._assignments.items():
+            holder = routing.holder(assignment.holder, assignment.vcid)
+            if holder == assignment.holder:
                 continue
             # A map lacks an earlier split after a restore, or while a new coordinator is loading.
             # Only in the first case can it show the parent as serving [C208].
-            is_undone = routing.map.holders.of(place.holder, place.vcid) != holder
+            is_undone = routing.map.holders.of(assignment.holder, assignment.vcid) != holder
             if is_undone and routing.owner(holder) is None:
                 self._applied = None
                 continue
-            lane, place.holder = self._lanes[place.holder], holder
+            lane, assignment.holder = self._lanes[assignment.holder], holder
             lane.hand_over(number, self.of(holder))

@@ -106,7 +106,7 @@ async def open_everywhere(
     later, and must be read from its beginning whatever ``start`` says [C150].
     """
     first, *others = await layout.catch_up()
-    layout.check_places(request.start or _EARLIEST)
+    layout.check_positions(request.start or _EARLIEST)
     state, done = None, 1
     if others or layout.is_first_alone:
         with suppress(NotFound):

@@ -23,37 +23,37 @@ StopInput = str | int | datetime | timedelta | Tick | Position | None
 # For a reader of several partitions: one start for all, or one for each.
 StartsInput = StartInput | Sequence[StartInput] | Mapping[int, StartInput]
 
-MAX_PLACE = (1 << 63) - 1  # what frames carry
+MAX_POSITION = (1 << 63) - 1  # what frames carry
 SKEW_US = 60_000_000  # between clocks
 _TIMES = (StartForm.TICK, StartForm.TIME)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def start_at(place: Position) -> Start:
+def start_at(position: Position) -> Start:
     """Begin with the first message at or above a position."""
     return Start(
         form=StartForm.POSITION,
-        value=place.seq,
-        index=place.index,
-        term=place.term,
-        low=place.low,
-        origin=place.origin,
+        value=position.seq,
+        index=position.index,
+        term=position.term,
+        low=position.low,
+        origin=position.origin,
     )
 
 
-def stop_at(place: Position) -> Stop:
+def stop_at(position: Position) -> Stop:
     """End before the first message at or above a position."""
     return Stop(
         form=EndForm.POSITION,
-        value=place.seq,
-        index=place.index,
-        term=place.term,
-        origin=place.origin,
+        value=position.seq,
+        index=position.index,
+        term=position.term,
+        origin=position.origin,
     )
 
 
 def parse_start(start: StartInput) -> Start:
-    """A place to start.
+    """A position to start.
 
     Args:
         start: "earliest" | "latest" | position (of a message: with that message; ``position.after()``: behind
@@ -105,7 +105,7 @@ def position_of(start: Start) -> Position | None:
 
 
 def parse_lasting_start(start: StartInput, now_us: int) -> Start:
-    """A place where a subscription begins: it keeps a position, and no time that is still to come.
+    """A position where a subscription begins: it keeps a position, and no time that is still to come.
 
     Raises: InvalidRequest.
     """
@@ -119,7 +119,7 @@ def parse_lasting_start(start: StartInput, now_us: int) -> Start:
 
 
 def parse_stop(end: StopInput) -> Stop:
-    """A place to end, exclusive. None: never; "tail": what is there when reading begins.
+    """A position to end, exclusive. None: never; "tail": what is there when reading begins.
 
     Raises: InvalidRequest.
     """
@@ -142,17 +142,17 @@ def parse_stop(end: StopInput) -> Stop:
     )
 
 
-def _check(place: Position) -> None:
-    _in_bounds(place.seq)
-    _in_bounds(place.index)
-    if not all(-MAX_PLACE <= value <= MAX_PLACE for value in (place.low, place.term)):
-        raise InvalidRequest(f"{place!r} is damaged: its low and its term must fit into 63 bits")
+def _check(position: Position) -> None:
+    _in_bounds(position.seq)
+    _in_bounds(position.index)
+    if not all(-MAX_POSITION <= value <= MAX_POSITION for value in (position.low, position.term)):
+        raise InvalidRequest(f"{position!r} is damaged: its low and its term must fit into 63 bits")
 
 
 def _in_bounds(value: int) -> int:
-    if not 0 <= value <= MAX_PLACE:
+    if not 0 <= value <= MAX_POSITION:
         raise InvalidRequest(
-            f"a start or end position must be between 0 and {MAX_PLACE}, not {value}"
+            f"a start or end position must be between 0 and {MAX_POSITION}, not {value}"
         )
     return int(value)
 

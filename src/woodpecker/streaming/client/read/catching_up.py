@@ -51,15 +51,17 @@ async def catch_up(
         ) from None
 
 
-def may_be_cut_off(place: Position, point: Position) -> bool:
-    """Whether a restore may lie between a reader's place and a point that it has passed [C880].
+def may_be_cut_off(position: Position, point: Position) -> bool:
+    """Whether a restore may lie between a reader's position and a point that it has passed [C880].
 
-    The restored log uses seqs again, so only the leader can tell whether the place counts.
+    The restored log uses seqs again, so only the leader can tell whether the position counts.
     """
-    if place == Position(0):
+    if position == Position(0):
         return False
     # Older servers give a broadcast no term, but ticks never decrease within one history.
-    return point.term - place.term >= LEAST_TERM_JUMP if point.term else point.tick > place.tick
+    return (
+        point.term - position.term >= LEAST_TERM_JUMP if point.term else point.tick > position.tick
+    )
 
 
 class Reached:
@@ -71,15 +73,15 @@ class Reached:
         self._error: WoodpeckerError | None = None
         self._changed = asyncio.Event()
 
-    def reach(self, partition: int, place: Position) -> bool:
-        """Note that all below ``place`` is finished. Return whether a task may wait for more."""
-        before, self._reached[partition] = self._reached.get(partition), place
-        if not self._waiting or before == place:
+    def reach(self, partition: int, position: Position) -> bool:
+        """Note that all below ``position`` is finished. Return whether a task may wait for more."""
+        before, self._reached[partition] = self._reached.get(partition), position
+        if not self._waiting or before == position:
             return False
         self._changed.set()
         return True
 
-    def place(self, partition: int) -> Position:
+    def position(self, partition: int) -> Position:
         """Return how far a partition has come that a wait has covered."""
         return self._reached[partition]
 

@@ -44,10 +44,10 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class Delivery(NamedTuple):
-    """What is handed over at once: messages, or a signal; then ``place`` is reached."""
+    """What is handed over at once: messages, or a signal; then ``position`` is reached."""
 
     messages: list[Message]
-    place: Position
+    position: Position
     signal: TickSignal | None = None
     cost_bytes: int = 0
     visit: int = 0  # the subscribing that brought it
@@ -191,15 +191,15 @@ class Consumer:
             self._on_frame(frame)
             return
         messages = list(from_data(frame, self.origin))
-        place = messages[-1].position.after() if messages and not frame.ephemeral else None
+        position = messages[-1].position.after() if messages and not frame.ephemeral else None
         more = frame.more and self._asked.whole and not (frame.unpacked and self._asked.steps)
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(m.size_bytes for m in messages)
         if self._from_tick:
             messages = self._not_older(messages, may_repeat=more)
-        place = place or self._part_end
-        self._part_end = place if more else None
-        if place is not None and not more:
-            self._receive_to(place)
+        position = position or self._part_end
+        self._part_end = position if more else None
+        if position is not None and not more:
+            self._receive_to(position)
         self._held_bytes += cost_bytes
         reached = self._part_end or self.next or Position(0)
         self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit, more=more))
@@ -211,7 +211,7 @@ class Consumer:
         if is_stored:
             index = frame.indexes[-1] if frame.indexes else 0
             after = read_head(payloads[0]).span if frame.packed else index + 1
-            self._receive_to(_place_in(frame, after))
+            self._receive_to(_position_in(frame, after))
             if not self._asked.frames:
                 is_stored = frame.ticks[0] >= self._from_tick
                 self._from_tick = 0 if is_stored else self._from_tick
@@ -221,10 +221,10 @@ class Consumer:
         self._queue.append(Delivery([], reached, None, cost_bytes, self._visit, kept))
         self.on_change()
 
-    def _receive_to(self, place: Position) -> None:
-        self.next = place
-        if self.tail is None or self.tail < place:
-            self.tail = place
+    def _receive_to(self, position: Position) -> None:
+        self.next = position
+        if self.tail is None or self.tail < position:
+            self.tail = position
 
     def _not_older(self, messages: list[Message], *, may_repeat: bool) -> list[Message]:
         """Without those before the time that was asked for, which may still have to come."""
@@ -234,7 +234,7 @@ class Consumer:
         return kept
 
     def on_progress(self, frame: Progress) -> None:
-        """Nothing for this consumer below a place, or nothing up to a time."""
+        """Nothing for this consumer below a position, or nothing up to a time."""
         if self.is_over:
             return
         if self.tail is None or self.tail < frame.position:
@@ -245,9 +245,9 @@ class Consumer:
             signal.position = max(frame.position, self.next or frame.position).of(self.origin)
         self._reach(frame.position, signal)
 
-    def _reach(self, place: Position, signal: TickSignal | None = None) -> None:
-        if self.next is None or self.next < place:
-            self.next = place
+    def _reach(self, position: Position, signal: TickSignal | None = None) -> None:
+        if self.next is None or self.next < position:
+            self.next = position
         if self._queue and not self._queue[-1].messages and not self._queue[-1].cost_bytes:
             before = self._queue.pop()
             signal = signal or before.signal
@@ -293,16 +293,16 @@ class Consumer:
                     # The rest cannot arrive without this credit.
                     self.give_back(part)
                     continue
-                if not self._may_cut(part.place):
+                if not self._may_cut(part.position):
                     return None
             messages, self._joined, self._joined_bytes = self._joined, [], 0
             return part._replace(messages=messages)
         return None
 
-    def _may_cut(self, place: Position) -> bool:
+    def _may_cut(self, position: Position) -> bool:
         """Prepare to hand out a part of a batch that is too large to join, or else end."""
         text = (
-            f"channel {self._asked.channel!r}: the batch at seq {place.seq} has more than "
+            f"channel {self._asked.channel!r}: the batch at seq {position.seq} has more than "
             f"{JOINED_MAX_MESSAGES:,} messages or {JOINED_MAX_BYTES >> 20} MiB"
         )
         if self._asked.is_strict:
@@ -311,7 +311,7 @@ class Consumer:
             self.end(InvalidRequest(f"{text}, so it cannot be read whole: send smaller batches"))
             return False
         _log.warning("%s, so it is delivered in parts", text)
-        self.next = max(place, self.next or place)
+        self.next = max(position, self.next or position)
         return True
 
     @property
@@ -347,12 +347,12 @@ class Consumer:
         """Whether nothing more will come, and all that came was taken."""
         return self.is_over and not self._queue
 
-    def take_place(self) -> Position | None:
-        """A place that is reached with no messages before it, if that is what comes next."""
+    def take_position(self) -> Position | None:
+        """A position that is reached with no messages before it, if that is what comes next."""
         if self._queue:
             first = self._queue[0]
             if not first.messages and first.signal is None and not first.cost_bytes:
-                return self._queue.popleft().place
+                return self._queue.popleft().position
         return None
 
     def give_back(self, delivery: Delivery) -> None:
@@ -378,7 +378,7 @@ class Consumer:
         return 0
 
 
-def _place_in(frame: Data, index: int) -> Position:
+def _position_in(frame: Data, index: int) -> Position:
     return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
 
 
@@ -395,19 +395,19 @@ def _parts_of(
     for number in numbers:
         if as_frames and unpacker.is_readable:
             records = unpacker.records(number)
-            work, place = records.work, _place_in(frame, records.indexes[-1] + 1)
-            part = Delivery([], place, frame=frame, records=records)
+            work, position = records.work, _position_in(frame, records.indexes[-1] + 1)
+            part = Delivery([], position, frame=frame, records=records)
         else:
             messages, indexes, work = unpacker.messages(number)
-            plain, place = spread(frame, messages, indexes), _place_in(frame, indexes[-1] + 1)
+            plain, position = spread(frame, messages, indexes), _position_in(frame, indexes[-1] + 1)
             part = (
-                Delivery([], place, frame=plain)
+                Delivery([], position, frame=plain)
                 if as_frames
-                else Delivery([*from_data(plain, origin)], place)
+                else Delivery([*from_data(plain, origin)], position)
             )
         if number == numbers[-1]:
             part = part._replace(
-                place=packed.place, cost_bytes=packed.cost_bytes, visit=packed.visit
+                position=packed.position, cost_bytes=packed.cost_bytes, visit=packed.visit
             )
         elif asked.whole and not asked.steps:
             part = part._replace(more=True)

@@ -159,7 +159,7 @@ class ChannelDeliveries:
         self._credit_bytes = credit_bytes
         self._stops = stops
         self._starts = starts or {}
-        self._places: dict[int, Position] = {}  # after the last delivery of each partition
+        self._positions: dict[int, Position] = {}  # after the last delivery of each partition
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
         self._turns = Turns()
@@ -175,8 +175,8 @@ class ChannelDeliveries:
         """See ``Deliveries``. Raises InvalidRequest if another task is waiting here."""
         # A program that asks for more has finished with what it was given [C260].
         if self._given is not None:
-            (number, place), self._given = self._given, None
-            if self._reached.reach(number, place):
+            (number, position), self._given = self._given, None
+            if self._reached.reach(number, position):
                 self._ask_progress(number)
         if not self._parts and not self._is_closed:
             await self._start()
@@ -197,8 +197,8 @@ class ChannelDeliveries:
                 self._reached.end(error)
                 raise
             if delivery is not None:
-                self._given = number, delivery.place
-                self._places[number] = delivery.place
+                self._given = number, delivery.position
+                self._positions[number] = delivery.position
                 ready.move_to_end(number)
                 tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
@@ -222,10 +222,10 @@ class ChannelDeliveries:
                 await check_origin(lane, known or origin_of(info), info.name, point)
         await self._reached.wait(points, self._ask_progress)
         for number, point in points.items():
-            if may_be_cut_off(place := self._reached.place(number), point):
+            if may_be_cut_off(position := self._reached.position(number), point):
                 info = self._layout.partitions[number]
                 lane = self._lanes.consume(info.pchannel, has_end=True)
-                await _probe(lane, info.vcid, info.name, start_at(place), stop_at(Position(0)))
+                await _probe(lane, info.vcid, info.name, start_at(position), stop_at(Position(0)))
 
     async def positions(self) -> list[Position]:
         """Return where to resume in each partition, after the deliveries that ``next`` has returned.
@@ -236,7 +236,7 @@ class ChannelDeliveries:
             await self._start()
         try:
             async with asyncio.timeout(self._layout.timeout_s):
-                while not self._is_closed and (unknown := self._without_place()):
+                while not self._is_closed and (unknown := self._without_position()):
                     await unknown.has_begun.wait()
                     if unknown.first is None and not self._is_closed:
                         raise unknown.error or Closed("this consumer is closed: open a new one")
@@ -245,19 +245,23 @@ class ChannelDeliveries:
                 f"no leader has said within {self._layout.timeout_s:g} s where the reader of "
                 f"channel {self._layout.first.name!r} starts: try again"
             ) from None
-        found = [place for place in map(self._place, range(len(self._parts))) if place is not None]
+        found = [
+            position
+            for position in map(self._position_of, range(len(self._parts)))
+            if position is not None
+        ]
         if not found or len(found) < len(self._parts):
             raise Closed("this consumer was closed before it had started: open a new one")
         return found
 
-    def _without_place(self) -> Consumer | None:
+    def _without_position(self) -> Consumer | None:
         parts = enumerate(self._parts)
-        return next((part.consumer for at, part in parts if self._place(at) is None), None)
+        return next((part.consumer for at, part in parts if self._position_of(at) is None), None)
 
-    def _place(self, number: int) -> Position | None:
+    def _position_of(self, number: int) -> Position | None:
         consumer = self._parts[number].consumer
-        if (place := self._places.get(number, consumer.first)) is not None:
-            return place.of(consumer.origin)
+        if (position := self._positions.get(number, consumer.first)) is not None:
+            return position.of(consumer.origin)
         return position_of(self._starts.get(number, self._asked.start))
 
     def _ask_progress(self, number: int) -> None:
@@ -322,7 +326,7 @@ class ChannelDeliveries:
     def _check_asked(self) -> None:
         if self._asked.ticks:
             self._layout.require_one("a signal of time")
-        self._layout.check_places(self._asked.start, self._asked.stop)
+        self._layout.check_positions(self._asked.start, self._asked.stop)
 
 
 class Consumption(Closing, Generic[Item]):

@@ -42,7 +42,7 @@ class GrowthGate:
         self._turns = turns
         self._follows = follows
         self._parts: dict[int, Source] = {}
-        self._passed: dict[int, int] = {}  # the number of the last cut before each one's place
+        self._passed: dict[int, int] = {}  # the number of the last cut before each one's position
         self._tally = Counter[int]()  # of those numbers
         self._held: dict[int, Delivery] = {}
         self._awaited = 0  # the highest number of a cut at which anything has had to wait
@@ -63,25 +63,25 @@ class GrowthGate:
         if delivery is None:
             self._on_empty(number, part)
             return None
-        if count := self._reach(number, part, delivery.place):
+        if count := self._reach(number, part, delivery.position):
             known = len(self._passed) if self._follows else ALL
             if delivery.messages and not growth.may_hand_out(count, min(self._tally), known):
                 self._hold(number, delivery, count)
                 return None
         return delivery
 
-    def take_place(self, number: int, part: Source) -> Position | None:
-        """Do the same as ``Consumer.take_place``, which must not pass a delivery that waits."""
-        place = None if number in self._held else part.consumer.take_place()
-        if place is not None:
-            self._reach(number, part, place)
-        return place
+    def take_position(self, number: int, part: Source) -> Position | None:
+        """Do the same as ``Consumer.take_position``, which must not pass a delivery that waits."""
+        position = None if number in self._held else part.consumer.take_position()
+        if position is not None:
+            self._reach(number, part, position)
+        return position
 
-    def _reach(self, number: int, part: Source, place: Position) -> int:
+    def _reach(self, number: int, part: Source, position: Position) -> int:
         self._parts[number] = part
         if not (cuts := part.consumer.cuts):
             return 0
-        count = growth.count_at(cuts, place.seq)
+        count = growth.count_at(cuts, position.seq)
         self._pass(number, count)
         return count
 

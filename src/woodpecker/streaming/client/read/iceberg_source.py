@@ -89,10 +89,10 @@ class ChannelTopic:
         await create_everywhere(self._layout, self._admin, subscription)
 
     async def hold(
-        self, subscription: str, places: Sequence[PartitionPosition], *, may_rewind: bool
+        self, subscription: str, positions: Sequence[PartitionPosition], *, may_rewind: bool
     ) -> None:
         async def move(partition: int) -> None:
-            info, wanted = self._layout.partitions[partition], _position(places[partition])
+            info, wanted = self._layout.partitions[partition], _position(positions[partition])
             admin = self._admin(info)
             if may_rewind:
                 # The table may have positions of another copy of the store, which a read reports.
@@ -105,11 +105,11 @@ class ChannelTopic:
                 if wanted > state.done or (may_rewind and wanted < state.done):
                     await admin.commit(state, wanted, reset=wanted < state.done)
 
-            # The next read reports the gap, if the place is no longer in the channel.
+            # The next read reports the gap, if the position is no longer in the channel.
             with suppress(OutOfRange, Fenced):
                 await with_retries(self._env.runtime, attempt, Fenced, tries=RESET_TRIES)
 
-        await in_pool(move, range(len(places)), REFRESHES_AT_ONCE)
+        await in_pool(move, range(len(positions)), REFRESHES_AT_ONCE)
 
     async def first(
         self, subscription: str, partition: int, *, is_added: bool
@@ -120,13 +120,13 @@ class ChannelTopic:
         earliest = await admin.first_from(EARLIEST)
         # After a rollback, the subscription has passed messages that the table needs again.
         if is_added and await self._has_lost_messages(info):
-            return _place(info, Position(0))
+            return _partition_position(info, Position(0))
         if state.done <= earliest:
-            return _place(info, state.done)
+            return _partition_position(info, state.done)
         # The table was rolled back, or someone else has moved the subscription.
         with suppress(OutOfRange, Fenced):
             await admin.commit(state, earliest, reset=True)
-        return _place(info, earliest)
+        return _partition_position(info, earliest)
 
     async def _has_lost_messages(self, info: ChannelInfo) -> bool:
         start = Start(form=StartForm.TICK, value=1)
@@ -142,7 +142,7 @@ class ChannelTopic:
     async def ends(self) -> list[PartitionPosition]:
         async def end(info: ChannelInfo) -> PartitionPosition:
             point = await self._look_at(info)
-            return _place(info, point.stable or point.position)
+            return _partition_position(info, point.stable or point.position)
 
         return await in_pool(end, await self._layout.catch_up(), REFRESHES_AT_ONCE)
 
@@ -189,22 +189,22 @@ class ChannelTopic:
                     break
                 if delivery.frame is not None:
                     gathered.add(delivery.frame, delivery.records)
-                    reached = delivery.place
+                    reached = delivery.position
                 if _is_full(gathered, is_within_batch=deliveries.consumer.is_unpacking):
                     # This also sends the credit, so the server reads on during the conversion.
                     await check(checked)
                     checked = reached
-                    yield gathered.take(), _place(info, reached)
+                    yield gathered.take(), _partition_position(info, reached)
         if gathered or (self.is_compacted and not failure):
             # If the channel is gone, these rows may be the last copy of its messages.
             with suppress(NotFound):
                 await check(checked)
         elif not failure:
             self._check_tombstones(partition, passed_tombstones, checked)
-        yield gathered.take(), _place(info, reached)
+        yield gathered.take(), _partition_position(info, reached)
         if failure:
             raise failure
-        yield gathered.take(), _place(info, max(stop, reached))
+        yield gathered.take(), _partition_position(info, max(stop, reached))
 
     async def _check(self, partition: int, passed: tuple[int, int] | None, start: Position) -> None:
         """Raise unless what was read from ``start`` on is of this channel, and complete [C328]."""
@@ -237,10 +237,10 @@ class ChannelTopic:
         info = self._layout.partitions[partition]
         admin = self._admin(info)
         try:
-            return _place(info, await admin.first_from(parse_start(gap.earliest or 0)))
+            return _partition_position(info, await admin.first_from(parse_start(gap.earliest or 0)))
         except OutOfRange:
             # Retention has passed that seq meanwhile.
-            return _place(info, await admin.first_from(EARLIEST))
+            return _partition_position(info, await admin.first_from(EARLIEST))
 
     async def has_kept(self, subscription: str, partition: int, copied: PartitionPosition) -> bool:
         admin = self._admin(self._layout.partitions[partition])
@@ -261,7 +261,7 @@ class ChannelTopic:
     async def after_time(self, partition: int, tick: int) -> PartitionPosition:
         info = self._layout.partitions[partition]
         start = Start(form=StartForm.TICK, value=tick + 1) if tick > 0 else EARLIEST
-        return _place(info, await self._admin(info).first_from(start))
+        return _partition_position(info, await self._admin(info).first_from(start))
 
     def _admin(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
@@ -286,9 +286,9 @@ def _is_full(gathered: Gathered, *, is_within_batch: bool) -> bool:
     return len(gathered) >= factor * BATCH_ROWS or gathered.size_bytes >= factor * BATCH_BYTES
 
 
-def _place(info: ChannelInfo, at: Position) -> PartitionPosition:
+def _partition_position(info: ChannelInfo, at: Position) -> PartitionPosition:
     return PartitionPosition(info.vcid, at.seq, at.index, at.tick, at.low, at.term)
 
 
-def _position(place: PartitionPosition) -> Position:
-    return Position(place.seq, place.index, place.tick, place.low, place.term)
+def _position(position: PartitionPosition) -> Position:
+    return Position(position.seq, position.index, position.tick, position.low, position.term)

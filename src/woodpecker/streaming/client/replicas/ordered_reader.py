@@ -55,7 +55,7 @@ class Step(NamedTuple):
 def open_partition(
     lanes: Lanes,
     info: ChannelInfo,
-    place: Position,
+    position: Position,
     stop: Stop = NO_STOP,
     *,
     ticks: bool = False,
@@ -63,7 +63,7 @@ def open_partition(
 ) -> Deliveries:
     """Begin to read whole batches. From ``NOWHERE``, the caller must call ``check_beginning``."""
     # Unlike "earliest", a start at a tick reports whether messages were removed [C261].
-    start = Start(form=StartForm.TICK, value=1) if place == NOWHERE else start_at(place)
+    start = Start(form=StartForm.TICK, value=1) if position == NOWHERE else start_at(position)
     asked = Asked(
         vcid=info.vcid, channel=info.name, origin=origin_of(info),
         start=start, stop=stop, where=ANYTHING,
@@ -111,7 +111,7 @@ class _Partition:
         while len(messages) < LIST_MESSAGES and size_bytes < LIST_BYTES:
             if (delivery := self.deliveries.poll()) is None:
                 break
-            count = count_at(self.deliveries.consumer.cuts, delivery.place.seq)
+            count = count_at(self.deliveries.consumer.cuts, delivery.position.seq)
             if count and self._stops_at_cut:
                 self.is_cut = True
                 break
@@ -123,7 +123,7 @@ class _Partition:
             elif delivery.signal is not None:
                 self.heard_tick = max(self.heard_tick, rank(count, delivery.signal.tick))
             size_bytes += delivery.cost_bytes
-            self.end = delivery.place
+            self.end = delivery.position
         check_beginning(self.deliveries, self.info)
         self.messages = messages
         keys = {one.key for one in messages}
@@ -155,7 +155,7 @@ class OrderedReader:
     """Gives one task the steps to apply. It must call ``finish`` before it asks for the next.
 
     Args:
-        places: where to begin. Any further partitions are read from their beginning.
+        positions: where to begin. Any further partitions are read from their beginning.
         created_ticks: of the partitions that are known to exist so far.
         tombstones: for the first partitions, the seq and index below which none is needed [C883].
         read_points: returns one for each partition, taken after the call has begun.
@@ -168,7 +168,7 @@ class OrderedReader:
         env: Environment,
         lanes: Lanes,
         layout: Layout,
-        places: Sequence[Position],
+        positions: Sequence[Position],
         created_ticks: Sequence[int],
         tombstones: Sequence[tuple[int, int]],
         read_points: ReadPoints,
@@ -177,7 +177,7 @@ class OrderedReader:
         accepts_growth: bool = False,
     ) -> None:
         self._stops_at_cut = not (layout.is_whole or accepts_growth)
-        self.places = list(places)
+        self.positions = list(positions)
         self._env = env
         self._lanes = lanes
         self._layout = layout
@@ -220,14 +220,14 @@ class OrderedReader:
 
     def finish(self, step: Step) -> None:
         """Note that a step has been applied."""
-        for number, place in step.moves.items():
-            self.places[number] = max(self.places[number], place)
+        for number, position in step.moves.items():
+            self.positions[number] = max(self.positions[number], position)
 
     def has_reached(self, number: int, point: Position) -> bool:
         """Whether all below a point is applied. If not, ask the leader to report its progress."""
         if number >= len(self._parts):
             return False
-        if self.places[number] >= point:
+        if self.positions[number] >= point:
             return True
         part = self._parts[number]
         if point > part.wanted:
@@ -248,7 +248,7 @@ class OrderedReader:
         await cancel_and_wait(self._asking, self._hurrying, self._watching)
 
     def _take(self, number: int) -> Step | None:
-        part, place = self._parts[number], self.places[number]
+        part, position = self._parts[number], self.positions[number]
         if number in self._stopped:
             return None
         if part.end is None and not part.is_cut:
@@ -259,8 +259,8 @@ class OrderedReader:
             raise _cut_off(part.info)
         if part.end is None:
             # Only the leader knows that nothing lies between the last message and a read point.
-            if place < part.wanted and place != part.hurried_at:
-                part.hurried_at = place
+            if position < part.wanted and position != part.hurried_at:
+                part.hurried_at = position
                 part.deliveries.ask_progress()
             return None
         if part.is_unconfirmed and self._layout.is_whole:
@@ -307,12 +307,12 @@ class OrderedReader:
             while self._parts:
                 self._parts.pop().deliveries.close()
         begin = len(self._parts)
-        self.places += [NOWHERE] * (len(self._layout.partitions) - len(self.places))
+        self.positions += [NOWHERE] * (len(self._layout.partitions) - len(self.positions))
         for number, info in enumerate(self._layout.partitions[begin:], begin):
             deliveries = open_partition(
                 self._lanes,
                 info,
-                self.places[number],
+                self.positions[number],
                 ticks=self._merges,
                 needs_tombstones_from=self._tombstones.get(number, NOWHERE),
             )
@@ -426,7 +426,9 @@ class OrderedReader:
             points[barrier] = [one.position for one in await self._read_points()]
             for number, point in enumerate(points[barrier]):
                 self.has_reached(number, point)
-        passed = replica_order.passed_without(barrier, self._stopped, self.places, points[barrier])
+        passed = replica_order.passed_without(
+            barrier, self._stopped, self.positions, points[barrier]
+        )
         if passed and barrier in self._stopped.values():
             raise self._incomplete([barrier], f"in partition {passed[0]} was skipped or lost")
 
@@ -444,7 +446,7 @@ class OrderedReader:
         if number >= min(len(points), len(self._parts)):
             return False
         info, stop = self._parts[number].info, stop_at(points[number].position)
-        with closing(open_partition(self._lanes, info, self.places[number], stop)) as deliveries:
+        with closing(open_partition(self._lanes, info, self.positions[number], stop)) as deliveries:
             while (delivery := await deliveries.next()) is not None:
                 if any(
                     one.broadcast and one.broadcast.id == barrier.id for one in delivery.messages

@@ -23,7 +23,7 @@ from woodpecker.log.replicas.replica_base import (
     why_no_writing,
 )
 from woodpecker.log.replicas.snapshots import SnapshotFile
-from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, Place, covers
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, SnapshotPosition, covers
 from woodpecker.streaming.client.connection.failures import without_advice
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -37,9 +37,9 @@ from woodpecker.streaming.client.replicas.snapshots import (
     Snapshots,
     Survey,
     needless_tombstones,
-    place_of,
     position_of,
     run_here,
+    snapshot_position,
 )
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.values import PartitionId, Position
@@ -119,10 +119,10 @@ class ChannelReplica(BaseReplica):
         self._leaders = ChannelCheck(lanes, layout, self._read_points)
         self._snapshots: Snapshots | None = None
         self._reader: OrderedReader | None = None  # None while the state is being replaced
-        self._places: list[Position] = []
+        self._positions: list[Position] = []
         self._created_ticks: list[int] = []
         self._changed_at: dict[int, Position] = {}  # behind the last applied message, by partition
-        self._tombstones: Sequence[tuple[int, int]] = ()  # see ``Place.tombstones_end``
+        self._tombstones: Sequence[tuple[int, int]] = ()  # see ``SnapshotPosition.tombstones_end``
         self._count = self._saved_count = 0  # of the messages in the state
         self._last_seen: Head | None = None  # the newest snapshot at the last look
         self._fresh_ms = -math.inf  # when the last completed ``catch_up`` began
@@ -135,7 +135,7 @@ class ChannelReplica(BaseReplica):
     @property
     def positions(self) -> list[Position]:
         """A position for each partition. The state contains all messages below them."""
-        return [one.of(self._origin(at)) for at, one in enumerate(self._places)]
+        return [one.of(self._origin(at)) for at, one in enumerate(self._positions)]
 
     async def open(self) -> Self:
         """Internal: load the newest snapshot, and apply the messages up to the end."""
@@ -233,7 +233,7 @@ class ChannelReplica(BaseReplica):
     def _origin(self, number: int) -> PartitionId:
         known = self._created_ticks
         tick = known[number] if number < len(known) else 0
-        if not tick and self._reader is not None and number < len(self._places):
+        if not tick and self._reader is not None and number < len(self._positions):
             tick = self._reader.created_tick(number)
         return replace(origin_of(self._layout.partitions[number]), created_tick=tick)
 
@@ -247,7 +247,7 @@ class ChannelReplica(BaseReplica):
     async def _check_position(self, number: int, position: Position) -> None:
         """Ask the leader about a position that may be of another channel, or cut off by a restore."""
         origin, own = position.origin or self._origin(number), self._origin(number)
-        term = self._places[number].term if number < len(self._places) else 0
+        term = self._positions[number].term if number < len(self._positions) else 0
         if (
             origin.vcid not in (0, own.vcid)
             or origin.created_tick not in (0, own.created_tick)
@@ -281,7 +281,7 @@ class ChannelReplica(BaseReplica):
                 doubted = {
                     (reader, number)
                     for number, point in points.items()
-                    if may_be_cut_off(reader.places[number], point)
+                    if may_be_cut_off(reader.positions[number], point)
                 }
                 if doubted <= confirmed:
                     return
@@ -293,10 +293,10 @@ class ChannelReplica(BaseReplica):
                 await self._moved.wait()
 
     async def _confirm(self, reader: OrderedReader, numbers: Sequence[int]) -> None:
-        """Return once the leaders have accepted a reader's places, or it is replaced [C880]."""
+        """Return once the leaders have accepted a reader's positions, or it is replaced [C880]."""
 
         async def ask(number: int) -> None:
-            await self._leaders.try_start(self._layout.partitions[number], reader.places[number])
+            await self._leaders.try_start(self._layout.partitions[number], reader.positions[number])
 
         try:
             await in_pool(ask, sorted(numbers), REFRESHES_AT_ONCE)
@@ -393,10 +393,10 @@ class ChannelReplica(BaseReplica):
             except Unavailable as error:
                 await retries.back_off(error)
 
-    def _applied(self) -> list[Place]:
+    def _applied(self) -> list[SnapshotPosition]:
         """Return where the last applied message of each partition ends."""
-        changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._places))]
-        return [Place(one.seq, one.index) for one in changed]
+        changed = [self._changed_at.get(at, NOWHERE) for at in range(len(self._positions))]
+        return [SnapshotPosition(one.seq, one.index) for one in changed]
 
     async def _would_go_back(self, head: Head) -> bool:
         """Whether a snapshot lacks applied messages, all of which are still valid [C884]."""
@@ -456,17 +456,17 @@ class ChannelReplica(BaseReplica):
         return found.newest
 
     def _begin_at(self, head: Head | None, points: Sequence[ReadPoint]) -> None:
-        places = self._positions_of(head) if head else []
+        positions = self._positions_of(head) if head else []
         ticks, skipped = self._created_ticks, {*self._options.skip_barriers}
         saved = dict(enumerate(head.places if head else ()))
         self._tombstones = [
             needless_tombstones(saved.get(at, NOTHING), one) for at, one in enumerate(points)
         ]
         self._reader = OrderedReader(
-            self._env, self._lanes, self._layout, places, ticks, self._tombstones,
+            self._env, self._lanes, self._layout, positions, ticks, self._tombstones,
             self._read_points, skipped, accepts_growth=self._options.accept_growth,
         )  # fmt: skip
-        self._places, self._changed_at = self._reader.places, dict(enumerate(places))
+        self._positions, self._changed_at = self._reader.positions, dict(enumerate(positions))
         self._count = self._saved_count = head.messages if head else 0
         self._last_seen = head
 
@@ -526,20 +526,20 @@ class ChannelReplica(BaseReplica):
         try:
             async with self._state_lock:
                 self._check_whole()
-                places, count = self._places_now(), self._count
-                if found.newest is not None and not covers(places, found.newest.places):
+                positions, count = self._positions_now(), self._count
+                if found.newest is not None and not covers(positions, found.newest.places):
                     return None
                 await self._functions.use_file(self._functions.save, file)
             keep = self._options.keep_snapshots
-            return await self._snapshots.store(found, file, places, count, keep)
+            return await self._snapshots.store(found, file, positions, count, keep)
         finally:
             file.discard()
 
-    def _places_now(self) -> tuple[Place, ...]:
+    def _positions_now(self) -> tuple[SnapshotPosition, ...]:
         removed = dict(enumerate(self._tombstones))
         return tuple(
-            place_of(one, self._origin(at), removed.get(at, (0, 0)))
-            for at, one in enumerate(self._places)
+            snapshot_position(one, self._origin(at), removed.get(at, (0, 0)))
+            for at, one in enumerate(self._positions)
         )
 
     async def _release(self, newest: Head) -> None:

@@ -16,7 +16,7 @@ from woodpecker.log.replicas.channel_snapshots import SnapshotLog
 from woodpecker.log.replicas.snapshot_checks import ADVICE
 from woodpecker.log.replicas.snapshots import SnapshotFile
 from woodpecker.log.rules import channel_snapshots
-from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, Place
+from woodpecker.log.rules.channel_snapshots import NOTHING, Head, Owner, SnapshotPosition
 from woodpecker.log.rules.snapshots import Kept, StoredSnapshot
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.client.connection.failures import without_advice
@@ -64,22 +64,26 @@ async def run_here(work: Coroutine[Any, Any, T]) -> T:
     return await work
 
 
-def position_of(place: Place, number: int) -> Position:
+def position_of(position: SnapshotPosition, number: int) -> Position:
     """Return the position at which a snapshot is continued in the partition with this number."""
-    origin = PartitionId(place.vcid, number, place.created_tick)
-    return Position(place.seq, place.index, place.tick, place.low, place.term).of(origin)
+    origin = PartitionId(position.vcid, number, position.created_tick)
+    return Position(position.seq, position.index, position.tick, position.low, position.term).of(
+        origin
+    )
 
 
-def place_of(at: Position, origin: PartitionId, tombstones: tuple[int, int]) -> Place:
+def snapshot_position(
+    at: Position, origin: PartitionId, tombstones: tuple[int, int]
+) -> SnapshotPosition:
     """Return what a snapshot stores of a position."""
     fields = at.seq, at.index, at.tick, at.low, at.term
-    return Place(*fields, origin.vcid, origin.created_tick, tombstones)
+    return SnapshotPosition(*fields, origin.vcid, origin.created_tick, tombstones)
 
 
-def needless_tombstones(place: Place, point: ReadPoint) -> tuple[int, int]:
-    """Return below where a state that begins at a place, after a read point, needs none [C883]."""
-    if place != NOTHING:
-        return place.tombstones_end
+def needless_tombstones(position: SnapshotPosition, point: ReadPoint) -> tuple[int, int]:
+    """Return below where a state that begins at a position, after a read point, needs none [C883]."""
+    if position != NOTHING:
+        return position.tombstones_end
     return max(_pair(point.tombstones_end), _pair(point.clean_end))
 
 
@@ -95,7 +99,9 @@ class ChannelCheck:
         self.layout = layout
         self._read_points = read_points
 
-    async def check(self, places: Sequence[Place], points: Sequence[ReadPoint] = ()) -> None:
+    async def check(
+        self, positions: Sequence[SnapshotPosition], points: Sequence[ReadPoint] = ()
+    ) -> None:
         """Raise OutOfRange unless the channel has all that is in a state, or all that follows it.
 
         Args:
@@ -103,27 +109,27 @@ class ChannelCheck:
         Raises: InvalidRequest: a leader is too old. Unavailable, NotFound.
         """
         layout = self.layout
-        if len(places) > len(layout.partitions):
+        if len(positions) > len(layout.partitions):
             layout.doubt()
         points = points or await self._read_points()
-        if len(places) > len(points):
+        if len(positions) > len(points):
             raise OutOfRange(
-                f"it has {len(places)} partitions, and the channel was restored with {len(points)}"
+                f"it has {len(positions)} partitions, and the channel was restored with {len(points)}"
             )
 
         async def check_one(number: int) -> None:
             info, point = layout.partitions[number], points[number]
-            place = places[number] if number < len(places) else NOTHING
-            if place != NOTHING and place.created_tick != point.created_tick:
+            position = positions[number] if number < len(positions) else NOTHING
+            if position != NOTHING and position.created_tick != point.created_tick:
                 raise OutOfRange(f"it was made of another partition with the name {info.name!r}")
             try:
-                await self.try_start(info, position_of(place, number + layout.first_number))
+                await self.try_start(info, position_of(position, number + layout.first_number))
             except InvalidRequest as error:
-                if place.vcid in (0, info.vcid):
+                if position.vcid in (0, info.vcid):
                     raise
                 raise OutOfRange(f"it was made of another copy of {info.name!r}") from error
             removed_end = _pair(point.tombstones_end)
-            if place != NOTHING and channel_snapshots.lacks_tombstone(place, removed_end):
+            if position != NOTHING and channel_snapshots.lacks_tombstone(position, removed_end):
                 raise OutOfRange(
                     f"compaction has removed tombstones of {info.name!r} that it lacks"
                 )
@@ -139,9 +145,9 @@ class ChannelCheck:
             if _TRIMMED not in str(error):
                 raise OutOfRange(f"channel {info.name!r}: {without_advice(error)}") from error
 
-    async def try_start(self, info: ChannelInfo, place: Position) -> None:
-        """Raise what the leader answers if a reader cannot continue at a place."""
-        with closing(open_partition(self.lanes, info, place, stop_at(NOWHERE))) as deliveries:
+    async def try_start(self, info: ChannelInfo, position: Position) -> None:
+        """Raise what the leader answers if a reader cannot continue at a position."""
+        with closing(open_partition(self.lanes, info, position, stop_at(NOWHERE))) as deliveries:
             try:
                 async with asyncio.timeout(self.layout.timeout_s):
                     await deliveries.next()
@@ -277,14 +283,19 @@ class Snapshots:
             raise
 
     async def store(
-        self, found: Survey, file: SnapshotFile, places: tuple[Place, ...], count: int, keep: int
+        self,
+        found: Survey,
+        file: SnapshotFile,
+        positions: tuple[SnapshotPosition, ...],
+        count: int,
+        keep: int,
     ) -> Head | None:
         """Upload a snapshot and list it, or return None if another has made it useless [C850]."""
         number = channel_snapshots.next_number(found.kept)
-        head = await self._call(self._log.upload(self.owner, number, file, places, count))
+        head = await self._call(self._log.upload(self.owner, number, file, positions, count))
         may_be_listed = False
         try:
-            if not await self._still_fits(places, found):
+            if not await self._still_fits(positions, found):
                 return None
             while True:
                 found = await self.survey(earlier=found)
@@ -301,15 +312,15 @@ class Snapshots:
             if not may_be_listed:
                 await self._call(self._log.discard(head))
 
-    async def _still_fits(self, places: tuple[Place, ...], found: Survey) -> bool:
+    async def _still_fits(self, positions: tuple[SnapshotPosition, ...], found: Survey) -> bool:
         """Whether the channel continues a state. Raises: OutOfRange, unless a newer one is saved."""
         # The replica may not have noticed yet that a trim or a restore has cut off its state.
         try:
-            await self._channel.check(places)
+            await self._channel.check(positions)
         except OutOfRange as error:
             # Another replica may have saved and trimmed during the upload.
             later = (await self.survey(earlier=found)).newest
-            if later is not None and not channel_snapshots.covers(places, later.places):
+            if later is not None and not channel_snapshots.covers(positions, later.places):
                 return False
             text = f"{self.owner} cannot save its state: {without_advice(error)}"
             raise OutOfRange(text, earliest=error.earliest) from error
@@ -331,18 +342,18 @@ class Snapshots:
             moved = [one for one in enumerate(head.places) if one[1] != NOTHING]
             await in_pool(lambda one: self._release(*one, trims=trims), moved, REFRESHES_AT_ONCE)
 
-    async def _release(self, number: int, saved: Place, *, trims: bool) -> None:
+    async def _release(self, number: int, saved: SnapshotPosition, *, trims: bool) -> None:
         admin = self._admin(self._layout.partitions[number])
-        place = position_of(saved, number + self._layout.first_number)
-        moving = partial(self._move, admin, place)
+        position = position_of(saved, number + self._layout.first_number)
+        moving = partial(self._move, admin, position)
         await with_retries(self._env.runtime, moving, Fenced, tries=RESET_TRIES)
         if trims:
-            await trim(admin, start_at(place), dry_run=False, force=False, count_for_s=0)
+            await trim(admin, start_at(position), dry_run=False, force=False, count_for_s=0)
 
-    async def _move(self, admin: SubscriptionAdmin, place: Position) -> None:
+    async def _move(self, admin: SubscriptionAdmin, position: Position) -> None:
         state = await admin.state(self._subscription, create=True)
-        if place > state.done:
-            await admin.commit(state, place)
+        if position > state.done:
+            await admin.commit(state, position)
 
     def _admin(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._channel.lanes.consume(info.pchannel), info)

@@ -221,10 +221,10 @@ class SubscriptionAdmin:
         if await self._queue(name) is None:
             state = await self.state(name)
             for _ in range(RESET_TRIES - 1):
-                place = await self.first_from(start)
+                position = await self.first_from(start)
                 # The message there can expire before the commit arrives.
                 with suppress(OutOfRange):
-                    return await self.commit(state, place, reset=True)
+                    return await self.commit(state, position, reset=True)
             return await self.commit(state, await self.first_from(start), reset=True)
         info, what = self._info, f"reset of subscription {name!r}"
         request = ResetQueue(pchannel=info.pchannel, vcid=info.vcid, name=name, start=start)
@@ -249,7 +249,9 @@ class SubscriptionAdmin:
         """Return a subscription's messages from its position up to ``end``."""
         return self._between(start_at(state.done), end, state.where)
 
-    async def commit(self, state: CursorState, place: Position, *, reset: bool = False) -> Position:
+    async def commit(
+        self, state: CursorState, position: Position, *, reset: bool = False
+    ) -> Position:
         """Move a subscription forward. With ``reset``, move it anywhere and fence its holder.
 
         Raises: Fenced, in addition to the errors of every method.
@@ -259,20 +261,20 @@ class SubscriptionAdmin:
             vcid=self._info.vcid,
             cursor=state.cursor,
             generation=state.generation,
-            done=place,
+            done=position,
             reset=reset,
         )
         what = f"{'reset' if reset else 'move'} of subscription {state.cursor!r}"
         changed = await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
         return changed.done
 
-    async def has_between(self, state: CursorState, place: Position) -> bool:
-        """Return whether the subscription has an unacknowledged message below ``place``.
+    async def has_between(self, state: CursorState, position: Position) -> bool:
+        """Return whether the subscription has an unacknowledged message below ``position``.
 
         Raises: OutOfRange, in addition to the errors of every method.
         """
         is_done = _acknowledged(state)
-        async with self.unread(state, place) as batches:
+        async with self.unread(state, position) as batches:
             async for batch in batches:
                 if not all(map(is_done, batch)):
                     return True

@@ -45,7 +45,7 @@ COMMIT_COUNT = 1_000
 # With a shorter timeout, a commit that the leader delays might never be answered in time.
 DELAYABLE_TIMEOUT_MS = 5_000
 IDLE_COMMIT_MS = (
-    30_000.0  # of a place that moved by itself: it only frees what is kept for the cursor
+    30_000.0  # of a position that moved by itself: it only frees what is kept for the cursor
 )
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -190,7 +190,7 @@ class PartitionSubscription:
         while not acks.is_full:
             if (delivery := self._whole.gate.poll(self._number, deliveries)) is None:
                 return []
-            if messages := self._take(acks, delivery.messages, delivery.place):
+            if messages := self._take(acks, delivery.messages, delivery.position):
                 return messages
         if not self._is_full:
             self._is_full = True
@@ -203,7 +203,7 @@ class PartitionSubscription:
             )
         return []
 
-    def _take(self, acks: Acks, messages: list[Message], place: Position) -> list[Message]:
+    def _take(self, acks: Acks, messages: list[Message], at: Position) -> list[Message]:
         """All of a delivery count as handed out at once, so no Progress behind them passes one."""
         fresh = []
         for message in messages:
@@ -214,16 +214,16 @@ class PartitionSubscription:
             if not acks.is_known(position):
                 fresh.append(message)
             acks.delivered(position)
-        acks.progress(place)
+        acks.progress(at)
         self._moved(acks)
         return fresh
 
     def _changed(self) -> None:
-        """Something came for the consumer: a place without messages counts even if nobody iterates."""
+        """Something came for the consumer: a position without messages counts even if nobody iterates."""
         acks, deliveries = self._opened
-        place = self._whole.gate.take_place(self._number, deliveries)
-        if place is not None:
-            acks.progress(place)
+        position = self._whole.gate.take_position(self._number, deliveries)
+        if position is not None:
+            acks.progress(position)
             self._moved(acks)
         self._wake()
 
@@ -261,11 +261,11 @@ class PartitionSubscription:
             self._is_full = False
             self._wake()
         done = acks.done
-        for place, future in self._waiting:
-            if place < done and not future.done():
+        for position, future in self._waiting:
+            if position < done and not future.done():
                 future.set_result(None)
         if self._waiting and not acks.outstanding and done != self._asked_at:
-            # Only the leader knows that nothing lies between the last message and the awaited place.
+            # Only the leader knows that nothing lies between the last message and the awaited position.
             self._asked_at = done
             self._lane.ask_progress(self._info.vcid)
 

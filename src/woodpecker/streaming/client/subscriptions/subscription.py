@@ -129,7 +129,7 @@ class Subscription:
     async def _open_known(self) -> None:
         layout = self._layout
         await layout.catch_up()
-        layout.check_places(self._start)
+        layout.check_positions(self._start)
         self._add_parts()
         first, *others = self._parts
         stored = None

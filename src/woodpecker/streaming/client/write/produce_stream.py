@@ -460,11 +460,11 @@ class ProduceLane:
             found = await ask_owner(self._env, self._pchannel, request, session.what)
         except WoodpeckerError:
             return unknown(refusal, session.what)
-        place = found.position
-        if found.state == "committed" and place is not None:
+        position = found.position
+        if found.state == "committed" and position is not None:
             return Ack(
-                session=session.number, sequence=draft.sequence, low=place.low,
-                seq=place.seq, tick=place.tick, count=0,
+                session=session.number, sequence=draft.sequence, low=position.low,
+                seq=position.seq, tick=position.tick, count=0,
             )  # fmt: skip
         if found.state == "aborted":
             text = f"{session.what}: the transaction is aborted ({found.reason}); run it again"

@@ -76,7 +76,7 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
     end_index: int = 0
 
     @property
-    def place(self) -> tuple[int, int]:
+    def location(self) -> tuple[int, int]:
         """The token and position, which no other slice has."""
         return self.token, self.at
 
@@ -141,7 +141,7 @@ class Replacement(Struct, frozen=True, array_like=True):
     A new slice may be one of the old ones with other notes. Both lists may be empty.
 
     Attributes:
-        old: the ``place`` of each slice that is replaced, in order.
+        old: the ``location`` of each slice that is replaced, in order.
         clean_offset: everything below this offset is compacted now. A lower value changes nothing.
         tombstones_end: the seq and index after the last tombstone that this removes [C327].
     """

@@ -49,7 +49,7 @@ def trim_point(
 
     The *older* of two checkpoints must still be of use: the newer one may turn out unreadable. All
     arguments are ``low`` of what must stay readable, so no transaction is cut that anybody may still
-    see [C23]. (``low`` grows with seq: the least ``low`` is the ``low`` of the least place.)
+    see [C23]. (``low`` grows with seq: the least ``low`` is the ``low`` of the least position.)
 
     Args:
         cursor_lows: of all cursors within their hold, read after the checkpoints were.

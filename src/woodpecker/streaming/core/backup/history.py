@@ -1,6 +1,6 @@
 """Tells the positions of a log from those that a restore or an accepted loss has cut off.
 
-Such a log uses seqs and offsets a second time. The place where it continued is called a fork.
+Such a log uses seqs and offsets a second time. The position where it continued is called a fork.
 
 - [C130] The terms after a restore are above those of the original, and of every earlier restore.
 - [C131] A position from before a fork is accepted only if the log still has both its term and its

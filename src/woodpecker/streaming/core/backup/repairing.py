@@ -126,6 +126,6 @@ def recovered_counters(counters: Counters, logs: Mapping[str, LogSummary]) -> Co
 
 def _homes(logs: Mapping[str, LogSummary], counts: range) -> int:
     """Return a number of logs under which every group is found where it is stored [C35]."""
-    places = [(group, number_of(name)) for name, log in logs.items() for group in log.homed]
-    fitting = (n for n in counts if all(home_of(group, n) == at for group, at in places))
-    return next(fitting, 0) if places else 0
+    homes = [(group, number_of(name)) for name, log in logs.items() for group in log.homed]
+    fitting = (n for n in counts if all(home_of(group, n) == at for group, at in homes))
+    return next(fitting, 0) if homes else 0

@@ -201,8 +201,8 @@ def copies_of(record: BroadcastRecord) -> dict[tuple[str, int], BroadcastCopy]:
     for channel, number in sorted(options.partitions):
         numbers.setdefault(channel, []).append(number)
     copies = {channel: replace(copy, partitions=tuple(all_)) for channel, all_ in numbers.items()}
-    places = dict(zip(record.targets, options.partitions, strict=True))
-    return {target: copies[places[target][0]] for target in missing(record)}
+    partitions = dict(zip(record.targets, options.partitions, strict=True))
+    return {target: copies[partitions[target][0]] for target in missing(record)}
 
 
 def orders_of(record: BroadcastRecord) -> frozenset[str]:

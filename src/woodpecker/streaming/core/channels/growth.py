@@ -66,7 +66,7 @@ def may_hand_out(count: int, least_passed: int, known_partitions: int) -> bool:
     """Whether a reader may hand out a message whose key was divided by ``count`` [C963].
 
     Args:
-        least_passed: the lowest ``count_at`` among the places of the partitions that it reads.
+        least_passed: the lowest ``count_at`` among the positions of the partitions that it reads.
         known_partitions: how many it knows. One that it has yet to learn of may have older messages.
     """
     return count <= min(least_passed, known_partitions)

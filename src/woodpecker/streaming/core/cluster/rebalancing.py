@@ -275,8 +275,8 @@ class _Draft:
         return bool(moves)
 
     def _move_parts(self, *, in_zone: bool) -> bool:
-        def is_most_of_its_node(place: tuple[str, str]) -> bool:
-            name, node = place
+        def is_most_of_its_node(pair: tuple[str, str]) -> bool:
+            name, node = pair
             return _rounded(2 * self.parts[name][node].weight - self._loads[node]) > 0
 
         has_moved = False

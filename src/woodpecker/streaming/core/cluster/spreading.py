@@ -163,7 +163,7 @@ def paced(
     full: Collection[str] = (),
 ) -> tuple[Watch, list[RebalanceStep]]:
     """Return those steps of ``steps_for`` that are to be taken now, and remember them."""
-    left = {place: at_ms for place, at_ms in watch.left.items() if now_ms - at_ms < STAY_AWAY_MS}
+    left = {pair: at_ms for pair, at_ms in watch.left.items() if now_ms - at_ms < STAY_AWAY_MS}
     new = _new_nodes(watch, now_ms)
     moves = [step for step in steps if not step.slots and logs[step.pchannel].is_used]
     delayed = {step.pchannel for step in moves if (step.pchannel, step.target) in left}

@@ -59,10 +59,10 @@ def original(properties: Properties) -> Properties:
 
 
 def origin(
-    source: Source, offset: int, place: tuple[int, int, int], deliveries: int, reason: str
+    source: Source, offset: int, position: tuple[int, int, int], deliveries: int, reason: str
 ) -> Properties:
-    """Return the properties that a dead letter gets. ``place`` is the message's tick, seq and index."""
-    identity = message_id(source.created_tick, source.partition, *place).encode()
+    """Return the properties that a dead letter gets. ``position`` is the message's tick, seq and index."""
+    identity = message_id(source.created_tick, source.partition, *position).encode()
     return (
         (CHANNEL, source.channel.encode()),
         (PARTITION, b"%d" % source.partition),

@@ -26,7 +26,7 @@ from woodpecker.streaming.core.queues.records import (
     Rejection,
     Return,
 )
-from woodpecker.streaming.core.queues.rules import NO_PLACE, Blame, Lock, Loss, Waiting, WorkerTerms
+from woodpecker.streaming.core.queues.rules import NO_SEQ, Blame, Lock, Loss, Waiting, WorkerTerms
 from woodpecker.streaming.core.queues.spans import Range, Ranges, Spans, count_of, merged, missing
 
 NEVER = 1 << 63  # beyond every offset and time
@@ -101,7 +101,7 @@ class Deliveries:
         self._dead: list[Range] = []
         for first, end, back in row.returned:
             self.unread.take(first, end)
-            self._wait(first, end, Waiting(back.deliveries, NO_PLACE, back.due_ms, back.is_alone))
+            self._wait(first, end, Waiting(back.deliveries, NO_SEQ, back.due_ms, back.is_alone))
 
     # --- reading the channel ---
 
@@ -121,10 +121,10 @@ class Deliveries:
         return self.locked.count + self.orphaned.count
 
     def admit(
-        self, first: int, end: int, place: int = NO_PLACE, keys: Sequence[int | None] = ()
+        self, first: int, end: int, scan_seq: int = NO_SEQ, keys: Sequence[int | None] = ()
     ) -> None:
         """Take in the messages from ``next_unread`` on. An ordered queue needs their keys."""
-        fresh = Waiting(0, place)
+        fresh = Waiting(0, scan_seq)
         if self.keys is not None:
             self.keys.add(first, end, keys)
         for a, b, _ in self.unread.take(first, end):
@@ -251,7 +251,9 @@ class Deliveries:
         ((_, _, waiting),) = taken or self.ready.take(first, end)
         if (left := self.credit.pop(worker) - (end - first)) > 0:
             self.credit[worker] = left
-        lock = Lock(worker, self._deadline(worker, now_ms), waiting.deliveries + 1, waiting.place)
+        lock = Lock(
+            worker, self._deadline(worker, now_ms), waiting.deliveries + 1, waiting.scan_seq
+        )
         if waiting.is_alone:
             lock = self._reserve(lock, now_ms)
         self._hold(first, end, lock)
@@ -297,7 +299,7 @@ class Deliveries:
                 self._hold(a, b, again if self.held[worker] else replace(again, blame=lock.blame))
             for a, b, waiting in (*self.ready.take(first, end), *self.alone.take(first, end)):
                 deliveries = max(1, waiting.deliveries)
-                self._hold(a, b, Lock(worker, deadline_ms, deliveries, waiting.place))
+                self._hold(a, b, Lock(worker, deadline_ms, deliveries, waiting.scan_seq))
             for a, b, _ in self.unread.within(first, min(end, self.inherited_end)):
                 if count := min(b - a, room):
                     room -= count
@@ -329,7 +331,7 @@ class Deliveries:
                 elif disposition is Disposition.NACK:
                     self._nack(a, b, lock, delay_ms and now_ms + delay_ms, reason)
                 else:
-                    self._wait(a, b, Waiting(lock.deliveries - 1, lock.place, 0, lock.is_alone))
+                    self._wait(a, b, Waiting(lock.deliveries - 1, lock.scan_seq, 0, lock.is_alone))
             if unowned:
                 counts = self.counts_without_lock(worker, disposition)
                 for part in missing(own, first, end):
@@ -520,7 +522,7 @@ class Deliveries:
         if rules.is_exhausted(lock.deliveries, self._max_deliveries(lock.worker)):
             self._give_up(first, end, lock, reason or "its worker sent a nack")
         else:
-            self._come_back(first, end, Waiting(lock.deliveries, lock.place, due_ms))
+            self._come_back(first, end, Waiting(lock.deliveries, lock.scan_seq, due_ms))
 
     def _lose(self, first: int, end: int, lock: Lock, loss: Loss) -> None:
         deliveries, limit = lock.deliveries, self._max_deliveries(lock.worker)
@@ -533,7 +535,7 @@ class Deliveries:
             if 0 < limit < deliveries and not rules.is_to_blame(lock.blame, loss):
                 deliveries -= 1
             is_alone = rules.goes_alone(deliveries, limit)
-            self._come_back(first, end, Waiting(deliveries, lock.place, 0, is_alone))
+            self._come_back(first, end, Waiting(deliveries, lock.scan_seq, 0, is_alone))
 
     def _give_up(self, first: int, end: int, lock: Lock, why: str) -> None:
         limit = self._max_deliveries(lock.worker)

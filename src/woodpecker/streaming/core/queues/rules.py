@@ -38,7 +38,7 @@ RETURN_MS = 5_000
 # A program may catch a job's exception and then close cleanly, and a share consumer always does.
 # A job on which every worker quits must therefore be given up in the end.
 SPARE_DELIVERIES = 5
-NO_PLACE = -1
+NO_SEQ = -1
 
 
 class Loss(Enum):
@@ -80,12 +80,12 @@ class Waiting(Struct, frozen=True, gc=False):
 
     Attributes:
         deliveries: how often it has been delivered so far.
-        place: where the driver finds the payload again, or ``NO_PLACE``.
+        scan_seq: where the driver finds the payload again, or ``NO_SEQ``.
         is_alone: whether it is a suspect.
     """
 
     deliveries: int = 0
-    place: int = NO_PLACE
+    scan_seq: int = NO_SEQ
     due_ms: int = 0
     is_alone: bool = False
 
@@ -102,7 +102,7 @@ class Lock(Struct, frozen=True, gc=False):
     worker: int
     deadline_ms: int
     deliveries: int
-    place: int = NO_PLACE
+    scan_seq: int = NO_SEQ
     is_alone: bool = False
     is_finished: bool = False
     blame: Blame = Blame.NOTHING

@@ -1,1 +1,1 @@
-"""What readers see of a log, and how they find their place in it."""
+"""What readers see of a log, and how they find their position in it."""

@@ -4,7 +4,7 @@ The log is divided into parts. A part records every channel's counters at its be
 channels written in it, it also has marks, which are the counters at the start of some of their
 batches. Parts are found by binary search, because offsets and newest times only grow.
 
-[C36] Any place at or before the wanted message is a correct result. A missing part makes readers
+[C36] Any position at or before the wanted message is a correct result. A missing part makes readers
 scan for longer, but never makes them skip a message.
 """
 
@@ -87,22 +87,22 @@ class Span(Protocol):
         """Return a channel's marks. There are none if it was not written in the span."""
 
 
-def place_of_offset(span: Span, vcid: int, offset: int) -> BatchStart:
+def start_of_offset(span: Span, vcid: int, offset: int) -> BatchStart:
     """Return where to start scanning for ``offset``. The span must begin at or before it."""
     marks = span.marks_of(vcid)
-    return _place(span, vcid, marks, bisect_right(marks.offsets, offset) - 1)
+    return _batch_start(span, vcid, marks, bisect_right(marks.offsets, offset) - 1)
 
 
-def place_of_time(span: Span, vcid: int, time_ms: int) -> BatchStart:
+def start_of_time(span: Span, vcid: int, time_ms: int) -> BatchStart:
     """Return where to start scanning for the first message at or after ``time_ms``.
 
     All messages before the span must be older.
     """
     marks = span.marks_of(vcid)
-    return _place(span, vcid, marks, bisect_left(marks.times_ms, time_ms) - 1)
+    return _batch_start(span, vcid, marks, bisect_left(marks.times_ms, time_ms) - 1)
 
 
-def _place(span: Span, vcid: int, marks: Marks, at: int) -> BatchStart:
+def _batch_start(span: Span, vcid: int, marks: Marks, at: int) -> BatchStart:
     if at < 0:
         return span.begin, span.before(vcid)[0]
     return marks.seqs[at], marks.offsets[at]

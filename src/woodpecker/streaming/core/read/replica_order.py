@@ -74,7 +74,7 @@ def deadlocked(stopped: Stopped) -> list[Barrier]:
 
 
 def passed_without(
-    barrier: Barrier, stopped: Stopped, places: Sequence[Position], points: Sequence[Position]
+    barrier: Barrier, stopped: Stopped, positions: Sequence[Position], points: Sequence[Position]
 ) -> list[int]:
     """Return the partitions that will never reach a barrier [C854].
 
@@ -84,7 +84,8 @@ def passed_without(
     return [
         number
         for number in lacking(barrier, stopped)
-        if number >= len(points) or (number < len(places) and places[number] >= points[number])
+        if number >= len(points)
+        or (number < len(positions) and positions[number] >= points[number])
     ]
 
 

@@ -56,22 +56,26 @@ class Archive(Struct, frozen=True, array_like=True):
         """Return the number of the first slice with a message at ``tick`` or later."""
         return bisect_left(self.slices, tick, key=attrgetter("last_tick"))
 
-    def find(self, places: tuple[tuple[int, int], ...], like: Sequence[Slice] = ()) -> int | None:
+    def find(
+        self, locations: tuple[tuple[int, int], ...], like: Sequence[Slice] = ()
+    ) -> int | None:
         """Return the number of the first of these slices, or None unless all follow each other.
 
         Args:
             like: slices that probably begin in the first of them, which spares a search.
         """
-        if not places:
+        if not locations:
             return 0
-        token, at = places[0]
+        token, at = locations[0]
         likely = self.at_offset(like[0].first_offset) if like else len(self.slices)
         numbers = range(len(self.slices))
         for number in chain(numbers[likely : likely + 1], reversed(numbers)):
             one = self.slices[number]
             if one.token == token and one.at == at:
-                found = tuple(each.place for each in self.slices[number : number + len(places)])
-                return number if found == places else None
+                found = tuple(
+                    each.location for each in self.slices[number : number + len(locations)]
+                )
+                return number if found == locations else None
         return None
 
 

@@ -11,7 +11,7 @@ from woodpecker.streaming.core.tables.base import Table
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordPosition:
-    """Where a record was written. A ``seq`` of -1 means that the place is no longer known."""
+    """Where a record was written. A ``seq`` of -1 means that the position is no longer known."""
 
     seq: int
     tick: int = -1
@@ -19,7 +19,7 @@ class RecordPosition:
 
 
 class BroadcastTable(Table[tuple[int, int], RecordPosition]):
-    """Holds the place of each broadcast by (id, vcid), so that none is written twice [C25].
+    """Holds the position of each broadcast by (id, vcid), so that none is written twice [C25].
 
     Broadcasts with an id below ``broadcast_floor`` are finished and need no row.
     """
@@ -41,5 +41,5 @@ class BroadcastTable(Table[tuple[int, int], RecordPosition]):
             for key in [key for key in self if key[0] < broadcast.floor]:
                 del self[key]
         if broadcast.id >= self.broadcast_floor:
-            place = RecordPosition(seq=meta.seq, tick=meta.tick, low=meta.column.low)
-            self.setdefault((broadcast.id, meta.column.vcid), place)
+            position = RecordPosition(seq=meta.seq, tick=meta.tick, low=meta.column.low)
+            self.setdefault((broadcast.id, meta.column.vcid), position)

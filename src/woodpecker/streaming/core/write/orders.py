@@ -133,7 +133,7 @@ class Write:
 class Written:
     """It is in the log. Answer once everything below ``rests_on`` is acknowledged."""
 
-    place: RecordPosition
+    position: RecordPosition
     rests_on: int
 
 
@@ -239,8 +239,8 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
     return Write(body=broadcast, vcid=vcid)
 
 
-def _written(fold: Fold, place: RecordPosition) -> Written:
-    return Written(place=place, rests_on=fold.next_seq)
+def _written(fold: Fold, position: RecordPosition) -> Written:
+    return Written(position=position, rests_on=fold.next_seq)
 
 
 def judge_abort(fold: Fold, txn: int, reason: str) -> AbortTxn | None:

@@ -40,7 +40,7 @@ class Damaged(Exception):
 
     def __init__(self, of: Slice, error: Exception) -> None:
         super().__init__(str(error))
-        self.place = of.place
+        self.location = of.location
 
 
 @dataclass(slots=True)
@@ -79,7 +79,7 @@ class CompactionPass:
         clean_offset: the channel is clean below this offset once all results are recorded.
 
     Args:
-        loaded: the bytes of slices that have been read already, by their places.
+        loaded: the bytes of slices that have been read already, by their locations.
     """
 
     def __init__(
@@ -265,8 +265,8 @@ class CompactionPass:
         store = self._leader.archive
         where = store.where(of)
         try:
-            if of.place in self._loaded:
-                for block, data in stored_blocks(self._loaded[of.place], of, where=where):
+            if of.location in self._loaded:
+                for block, data in stored_blocks(self._loaded[of.location], of, where=where):
                     yield decode_block(data, block, where=where)
                     await self._pace.rest()
                 return
@@ -277,7 +277,7 @@ class CompactionPass:
         except StaleMetadata:
             raise
         except (NotFound, Corrupt) as error:
-            if self._leader.sequencer.fold.archives.of(self._vcid).find((of.place,)) is not None:
+            if self._leader.sequencer.fold.archives.of(self._vcid).find((of.location,)) is not None:
                 raise Damaged(of, error) from error
 
     async def _worked(self, records: int) -> None:

@@ -123,7 +123,7 @@ class Compactor:
                         return
                     self._pace.start()
         except Damaged as error:
-            self._leader.archive.damaged.add(job.vcid, error.place, error)
+            self._leader.archive.damaged.add(job.vcid, error.location, error)
 
 
 @dataclass(slots=True)
@@ -147,7 +147,7 @@ class _Pending:
         run: list[Slice] = []
         count = 0
         for old in listed:
-            made = self.slices.get(old.place)
+            made = self.slices.get(old.location)
             if run and (made is None or count + len(made) > MOST_SLICES):
                 yield run
                 run, count = [], 0
@@ -184,8 +184,8 @@ class _Output(ExitStack):
         if not cleaned.is_last:
             return
         if pending.pieces != [(old, False)]:
-            pending.slices[old.place] = pending.pieces
-            pending.tombstones_ends[old.place] = cleaned.tombstones_end
+            pending.slices[old.location] = pending.pieces
+            pending.tombstones_ends[old.location] = cleaned.tombstones_end
         pending.clean_offset, pending.pieces = clean_offset, []
         most_bytes = self._leader.settings.archive_object_bytes // 2
         size_bytes = sum(one.size_bytes for one in (*self._written, self._new))
@@ -222,12 +222,12 @@ class _Output(ExitStack):
             made = tuple(
                 structs.replace(one, tombstones_us=sequencer.clock_us) if is_new else one
                 for old in run
-                for one, is_new in pending.slices[old.place]
+                for one, is_new in pending.slices[old.location]
             )
             # They may go into several records, of which a crash can leave only the first.
             clean_offset = min(pending.clean_offset, run[-1].end_offset)
-            places = tuple(old.place for old in run)
-            tombstones_end = max(pending.tombstones_ends[place] for place in places)
-            yield Replacement(vcid, places, made, clean_offset, tombstones_end)
+            locations = tuple(old.location for old in run)
+            tombstones_end = max(pending.tombstones_ends[location] for location in locations)
+            yield Replacement(vcid, locations, made, clean_offset, tombstones_end)
         if clean_offset < pending.clean_offset:
             yield Replacement(vcid, (), (), pending.clean_offset)

@@ -20,12 +20,14 @@ class DamagedSlices:
         self._fold = fold
         self._runtime = runtime
         self._retry_ms = retry_ms
-        self._found: dict[tuple[int, int], tuple[int, float]] = {}  # vcid and retry time, by place
+        self._found: dict[
+            tuple[int, int], tuple[int, float]
+        ] = {}  # vcid and retry time, by location
 
-    def add(self, vcid: int, place: tuple[int, int], error: object) -> None:
+    def add(self, vcid: int, location: tuple[int, int], error: object) -> None:
         """Note and log that a slice cannot be read, unless it is no longer listed."""
-        if self._is_listed(vcid, place):
-            self._found[place] = vcid, self._runtime.monotonic_ms() + self._retry_ms
+        if self._is_listed(vcid, location):
+            self._found[location] = vcid, self._runtime.monotonic_ms() + self._retry_ms
             _log.error(
                 "%s: channel %d is no longer compacted or merged across a damaged slice; see "
                 "`woodpecker channel verify`: %s",
@@ -34,7 +36,7 @@ class DamagedSlices:
 
     def has(self, one: Slice) -> bool:
         """Return whether a slice should be left alone for now."""
-        found = self._found.get(one.place) if self._found else None
+        found = self._found.get(one.location) if self._found else None
         return found is not None and self._runtime.monotonic_ms() < found[1]
 
     def any_of(self, slices: Iterable[Slice]) -> bool:
@@ -49,11 +51,11 @@ class DamagedSlices:
         """Return their number, after forgetting those that are gone or have not failed again."""
         oldest_ms = self._runtime.monotonic_ms() - self._retry_ms
         self._found = {
-            place: (vcid, retry_ms)
-            for place, (vcid, retry_ms) in self._found.items()
-            if retry_ms > oldest_ms and self._is_listed(vcid, place)
+            location: (vcid, retry_ms)
+            for location, (vcid, retry_ms) in self._found.items()
+            if retry_ms > oldest_ms and self._is_listed(vcid, location)
         }
         return len(self._found)
 
-    def _is_listed(self, vcid: int, place: tuple[int, int]) -> bool:
-        return self._fold.archives.of(vcid).find((place,)) is not None
+    def _is_listed(self, vcid: int, location: tuple[int, int]) -> bool:
+        return self._fold.archives.of(vcid).find((location,)) is not None

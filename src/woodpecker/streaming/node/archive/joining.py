@@ -79,7 +79,7 @@ class Join:
             first = b"".join([index, *(data for _, data in head)])
             async with aclosing(self._bytes(first, sources)) as stream:
                 await store.write_stream(new, stream, self._pace, may_go_cold=not head)
-            change = Replacement(self._vcid, tuple(one.place for one in self._old), (made,))
+            change = Replacement(self._vcid, tuple(one.location for one in self._old), (made,))
             if not store.replace([change], [new], {self._vcid: self._policy}):
                 raise Abandoned
 
@@ -101,7 +101,7 @@ class Join:
         except StaleMetadata:
             raise
         except (Corrupt, NotFound) as error:
-            self._store.damaged.add(self._vcid, one.place, error)
+            self._store.damaged.add(self._vcid, one.location, error)
             raise Abandoned from error
 
     async def _bytes(self, first: bytes, sources: Sequence[Source]) -> AsyncGenerator[Buffer, None]:

@@ -231,18 +231,18 @@ class Merger:
             for numbers in apart_by_size(sizes, self._leader.settings):
                 objects.append(new := stack.enter_context(store.new_object()))
                 for job in (jobs[number] for number in numbers):
-                    missing = [one for one in job.old if one.place not in found]
+                    missing = [one for one in job.old if one.location not in found]
                     for one in missing:
                         # This ignores a slice that has expired meanwhile.
-                        store.damaged.add(job.vcid, one.place, f"{store.where(one)} is missing")
+                        store.damaged.add(job.vcid, one.location, f"{store.where(one)} is missing")
                     if not missing:
                         changes += await self._replacement(job, found, new, pace)
             found.clear()
             for new in objects:
                 await store.write(new, pace)
             admitted = store.replace(changes, objects, {job.vcid: job.policy for job in jobs})
-        places = {one.old[0] for one in admitted}
-        return [job for job in jobs if job.old[0].place in places]
+        locations = {one.old[0] for one in admitted}
+        return [job for job in jobs if job.old[0].location in locations]
 
     async def _replacement(
         self,
@@ -257,23 +257,23 @@ class Merger:
         for one in job.old:
             where = store.where(one)
             try:
-                for block, data in stored_blocks(found[one.place], one, where=where):
+                for block, data in stored_blocks(found[one.location], one, where=where):
                     copier.add(data, block, where=where)
                     step_bytes += block.raw_bytes + BLOCK_COST_BYTES
                     if step_bytes >= STEP_BYTES:
                         step_bytes = 0
                         await pace.rest()
             except Corrupt as error:
-                store.damaged.add(job.vcid, one.place, error)
+                store.damaged.add(job.vcid, one.location, error)
                 return []
         if len(job.old) == 1:
-            made = new.add_copy(job.vcid, job.old[0], found[job.old[0].place])
+            made = new.add_copy(job.vcid, job.old[0], found[job.old[0].location])
         else:
             rows, parts = copier.finish()
             made, index = joined_slice(job.vcid, job.old, rows, new.token, new.size_bytes)
             new.add_made(job.vcid, made, [index, *parts])
         await pace.rest()
-        return [Replacement(job.vcid, tuple(one.place for one in job.old), (made,))]
+        return [Replacement(job.vcid, tuple(one.location for one in job.old), (made,))]
 
     def _pace(self, work: Work) -> ArchivePace:
         return ArchivePace(self._leader.runtime, self._budget, work)

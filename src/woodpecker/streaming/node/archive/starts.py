@@ -81,7 +81,7 @@ class Starts:
             except StaleMetadata:
                 raise
             except Corrupt as error:
-                leader.archive.damaged.add(vcid, first.place, error)
+                leader.archive.damaged.add(vcid, first.location, error)
                 continue
             # Readers go by this start already, so they need not wait for the record [C121].
             end = start.removed_end.seq, start.removed_end.index

@@ -65,7 +65,7 @@ class ArchiveVerifier:
             except NotFound as error:
                 # A leader may have merged or dropped the slice since the fold was loaded.
                 fold = await self._load()
-                if fold.archives.of(vcid).find((one.place,)) is None:
+                if fold.archives.of(vcid).find((one.location,)) is None:
                     continue
                 damage.append(self._corrupt(one, str(error)))
             except StaleMetadata:

@@ -102,8 +102,8 @@ def _letters_of(
         key = messages.keys[at] if messages.keys else b""
         type_ = messages.types[at] if messages.types else ""
         pairs = messages.properties[at] if messages.properties else ()
-        place = part.ticks[at], part.seqs[at], part.indexes[at] if part.indexes else 0
-        added = origin(source, handout.first + at, place, why.deliveries, why.reason)
+        position = part.ticks[at], part.seqs[at], part.indexes[at] if part.indexes else 0
+        added = origin(source, handout.first + at, position, why.deliveries, why.reason)
         kept = (*original(pairs), *added)
         alone = Messages(payloads=[b""], keys=[key], types=[type_], properties=[kept])
         if problem_of(alone, settings) is None:

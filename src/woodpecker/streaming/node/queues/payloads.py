@@ -16,7 +16,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.log.rules.store_errors import StoreRefused
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.queues.deliveries import Deliveries
-from woodpecker.streaming.core.queues.rules import NO_PLACE
+from woodpecker.streaming.core.queues.rules import NO_SEQ
 from woodpecker.streaming.core.queues.spans import Range, Spans, count_of, missing
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.values import ANYTHING
@@ -75,7 +75,7 @@ class Payloads:
         self._unpacked_bytes = 0
         self._work = WorkBudget(leader.listeners.scheduler)
         self._reads: dict[str, asyncio.Task[None]] = {}
-        self._ahead = (0, NO_PLACE)  # the offset up to which it has read ahead, and the seq there
+        self._ahead = (0, NO_SEQ)  # the offset up to which it has read ahead, and the seq there
         self._retry_ms = 0
 
     def first_from(self, offset: int) -> Chunk | None:
@@ -154,15 +154,15 @@ class Payloads:
 
     def read_ahead(self, end: int) -> None:
         """Read on towards ``end``, if the next unread message is missing or little is in memory."""
-        first, (reached, place) = self._state.next_unread, self._ahead
+        first, (reached, scan_seq) = self._state.next_unread, self._ahead
         if first >= end or _AHEAD in self._reads:
             return
         if not self._chunks.overlaps(first, first + 1):
-            self._start(_AHEAD, (first, end), place if reached <= first else NO_PLACE)
+            self._start(_AHEAD, (first, end), scan_seq if reached <= first else NO_SEQ)
         elif first <= reached < end and self.size_bytes < AHEAD_BYTES:
-            self._start(_AHEAD, (reached, end), place)
+            self._start(_AHEAD, (reached, end), scan_seq)
 
-    def read_again(self, first: int, place: int, end: int) -> None:
+    def read_again(self, first: int, scan_seq: int, end: int) -> None:
         """Read a waiting message that is not in memory, and those near it, below ``end``."""
         if _AGAIN in self._reads:
             return
@@ -174,16 +174,16 @@ class Payloads:
             if row is None or row[0] > reach + NEAR_OFFSETS:
                 break
             reach = row[1]
-        self._start(_AGAIN, (first, max(first + 1, min(reach, end))), place)
+        self._start(_AGAIN, (first, max(first + 1, min(reach, end))), scan_seq)
 
-    def _start(self, lane: str, wanted: Range, place: int) -> None:
+    def _start(self, lane: str, wanted: Range, scan_seq: int) -> None:
         name = f"a queue of channel {self._vcid} reads {lane}"
-        self._reads[lane] = self._tasks.spawn(self._read(lane, wanted, place), name)
+        self._reads[lane] = self._tasks.spawn(self._read(lane, wanted, scan_seq), name)
 
-    async def _read(self, lane: str, wanted: Range, place: int) -> None:
+    async def _read(self, lane: str, wanted: Range, scan_seq: int) -> None:
         leader, refusal = self._leader, None
         try:
-            stretch = await read_stretch(leader, self._vcid, self._state.settings, wanted, place)
+            stretch = await read_stretch(leader, self._vcid, self._state.settings, wanted, scan_seq)
         except (Refused, WoodpeckerError) as error:
             if isinstance(error, Corrupt | InvalidRequest) and not isinstance(error, StoreRefused):
                 refusal = refusal_from(error)
@@ -193,7 +193,7 @@ class Payloads:
         else:
             self._retry_ms = 0
             if lane == _AHEAD:
-                self._ahead = stretch.end, stretch.place
+                self._ahead = stretch.end, stretch.scan_seq
             self._add(stretch)
         del self._reads[lane]
         self._on_read(refusal)

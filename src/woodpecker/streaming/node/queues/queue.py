@@ -745,7 +745,7 @@ def dispatch(  # noqa: C901, PLR0912, PLR0915  every further call would cost eac
         if most_bytes <= 0 and (chunk is None or chunk is not worker.paid):
             break
         if chunk is None or chunk.offset > first:
-            payloads.read_again(first, waiting.place, end)
+            payloads.read_again(first, waiting.scan_seq, end)
             # Later messages go ahead while this one is being read.
             start = state.next_unread if chunk is None else chunk.offset
             if start <= first:

@@ -12,7 +12,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.batch_meta import Broadcast, Data, Records
 from woodpecker.streaming.core.queues.records import QueueSettings
-from woodpecker.streaming.core.queues.rules import NO_PLACE
+from woodpecker.streaming.core.queues.rules import NO_SEQ
 from woodpecker.streaming.core.queues.spans import Range, count_of, missing
 from woodpecker.streaming.core.read.assembly import Delivery, Piece, plain_delivery
 from woodpecker.streaming.core.values import ANYTHING, Start
@@ -34,13 +34,13 @@ class Stretch:
     """All messages that a queue has from ``first`` to ``end``. The outer chunks may reach further.
 
     Attributes:
-        place: a seq from which the log can be read for ``end``, or ``NO_PLACE``.
+        scan_seq: a seq from which the log can be read for ``end``, or ``NO_SEQ``.
         filtered_bytes: about the size of the messages that the queue's filter has excluded.
     """
 
     first: int
     end: int
-    place: int = NO_PLACE
+    scan_seq: int = NO_SEQ
     size_bytes: int = 0
     filtered_bytes: int = 0
     chunks: list[Chunk] = field(default_factory=list)
@@ -85,13 +85,13 @@ def simple_chunk(batch: LogBatch) -> Chunk | None:
 
 
 async def read_stretch(
-    leader: Leading, vcid: int, settings: QueueSettings, wanted: Range, place: int = NO_PLACE
+    leader: Leading, vcid: int, settings: QueueSettings, wanted: Range, scan_seq: int = NO_SEQ
 ) -> Stretch:
     """Read on from the first wanted offset, for about ``STRETCH_BYTES`` at most.
 
     Args:
         wanted: acknowledged offsets, and stable ones if the queue reads only committed messages.
-        place: the seq of a batch at or before the first of them. The closer, the less is scanned.
+        scan_seq: the seq of a batch at or before the first of them. The closer, the less is scanned.
     """
     first, end = wanted
     stretch = Stretch(first, first)
@@ -101,8 +101,10 @@ async def read_stretch(
         return stretch
     await check_counted(leader, vcid, first)
     # A bare seq is no help where batches do not carry their offsets.
-    seq = place if place >= leader.sequencer.fold.counted_from else 0
-    reader = OffsetReader(leader, vcid, first, end, committed=settings.is_committed, place=(seq, 0))
+    seq = scan_seq if scan_seq >= leader.sequencer.fold.counted_from else 0
+    reader = OffsetReader(
+        leader, vcid, first, end, committed=settings.is_committed, scan_start=(seq, 0)
+    )
     while not (batches := await reader.read(STRETCH_BYTES)) and reader.next < end:
         await leader.runtime.sleep_ms(0)
     reached = reader.next
@@ -117,7 +119,7 @@ async def read_stretch(
             leader.trimmed(-1, error)
             return await read_stretch(leader, vcid, settings, wanted)
         stretch.add(chunk, settings, leader.starts.sequenced(vcid).offset)
-        stretch.place = chunk.seq
+        stretch.scan_seq = chunk.seq
     stretch.end = max(stretch.end, reached)
     return stretch
 

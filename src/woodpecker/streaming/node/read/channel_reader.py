@@ -35,7 +35,7 @@ _FIRST = Position(0)
 
 
 class ChannelReader:
-    """Keeps one reader's place in a channel and returns the acknowledged batches that follow it.
+    """Keeps one reader's position in a channel and returns the acknowledged batches that follow it.
 
     Besides the channel's own batches it returns Grants, because a Grant aborts the open
     transactions of its producer in every channel.

@@ -33,7 +33,7 @@ SUBSCRIBE_US, PROGRESS_US = 200, 100  # the time of each on the event loop
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class _Place:
+class _ConsumerState:
     """The state of one consumer on the stream. ``consumer`` is None while it is starting."""
 
     wish: frames.Subscribe
@@ -82,7 +82,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         self._program = instance or object()
         # The frames of any other client may be limited to gRPC's default of 4 MiB [C800].
         self._takes_large_frames = bool(instance) and not instance.startswith(_FOREIGN)
-        self._places: dict[int, _Place] = {}
+        self._states: dict[int, _ConsumerState] = {}
         self._credit_bytes = 0  # the sum over all consumers
         self._told_ms = leader.runtime.monotonic_ms()
         self._telling: asyncio.Task[None] | None = None
@@ -128,13 +128,13 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         self._outbox.end(frames.Closed())
 
     def _credit(self, frame: frames.Credit) -> None:
-        place = self._places.get(frame.consumer)
-        if place is None:
+        state = self._states.get(frame.consumer)
+        if state is None:
             return
-        if place.consumer is None:
-            place.credit += frame.size_bytes
+        if state.consumer is None:
+            state.credit += frame.size_bytes
         else:
-            place.consumer.add_credit(frame.size_bytes)
+            state.consumer.add_credit(frame.size_bytes)
 
     def _subscribe(self, wish: frames.Subscribe) -> None:
         refusal = self._problem_of(wish)
@@ -147,23 +147,23 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         granted = min(wish.credit_bytes, max(left, LEAST_CREDIT_BYTES))
         wish = replace(wish, credit_bytes=granted)
         counted = self._leader.context.quotas.joined(self._leader.sequencer.fold, wish.vcid)
-        place = self._places[wish.consumer] = _Place(wish=wish, counted=counted)
+        state = self._states[wish.consumer] = _ConsumerState(wish=wish, counted=counted)
         self._credit_bytes += wish.credit_bytes
         self._leader.consumers += 1
         name = f"begin a consumer of {self._leader.name}"
-        place.task = self._leader.runtime.spawn(self._begin(place), name)
+        state.task = self._leader.runtime.spawn(self._begin(state), name)
 
     def _recheck_permissions(self) -> None:
         """After permissions have changed, refuse the consumers that may no longer read."""
-        for place in list(self._places.values()):
-            refusal = self._may_read(place.wish.vcid)
+        for state in list(self._states.values()):
+            refusal = self._may_read(state.wish.vcid)
             if refusal is None:
                 continue
-            if place.consumer is not None:
-                place.consumer.refuse(refusal)
-            elif place.task is not None:
-                place.task.cancel()
-                self._refuse(place, refusal)
+            if state.consumer is not None:
+                state.consumer.refuse(refusal)
+            elif state.task is not None:
+                state.task.cancel()
+                self._refuse(state, refusal)
 
     def _may_read(self, vcid: int) -> Refusal | None:
         return self._channel_authorizer.problem(Action.READ, self._leader.sequencer.fold, vcid)
@@ -174,7 +174,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             return refusal
         if refusal := self._leader.context.quotas.consumer_problem(fold, wish.vcid):
             return refusal
-        if wish.consumer in self._places:
+        if wish.consumer in self._states:
             text = f"consumer {wish.consumer} already exists: use another number"
             return Refusal(kind=ErrorCode.INVALID, message=text)
         if wish.credit_bytes <= 0:
@@ -182,10 +182,10 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             return Refusal(kind=ErrorCode.INVALID, message=text)
         end = Position(wish.stop.value, wish.stop.index, term=wish.stop.term)
         cut_off = self._leader.history.refusal_of_end(end)
-        return cut_off or room_problem(self._leader, len(self._places))
+        return cut_off or room_problem(self._leader, len(self._states))
 
-    async def _begin(self, place: _Place) -> None:
-        wish, leader = place.wish, self._leader
+    async def _begin(self, state: _ConsumerState) -> None:
+        wish, leader = state.wish, self._leader
         try:
             channel = await checked_channel(leader, wish.vcid, wish.stop)
             begin = await begin_of(leader, wish.vcid, wish.start)
@@ -194,20 +194,20 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 # A replaced leader's tail would end the consumer too early.
                 await leader.prove()
         except Refused as error:
-            self._refuse(place, error.refusal)
+            self._refuse(state, error.refusal)
             return
         except WoodpeckerError as error:
-            self._refuse(place, refusal_from(error))
+            self._refuse(state, refusal_from(error))
             return
         except Exception as error:  # noqa: BLE001  the client is told, the log says why
             _log.exception("a consumer of %s could not begin", leader.name)
             text = f"it could not start because of an internal error: {error!r}"
-            self._refuse(place, Refusal(kind=ErrorCode.UNKNOWN, message=text))
+            self._refuse(state, Refusal(kind=ErrorCode.UNKNOWN, message=text))
             return
-        if self._places.get(wish.consumer) is not place:
+        if self._states.get(wish.consumer) is not state:
             return
-        place.task = None
-        consumer = place.consumer = ServedConsumer(
+        state.task = None
+        consumer = state.consumer = ServedConsumer(
             leader, self._outbox, wish, begin, self._ended,
             program=self._program, takes_large_frames=self._takes_large_frames,
         )  # fmt: skip
@@ -225,47 +225,47 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 cuts=leader.sequencer.fold.growths.of(wish.vcid),
             )
         )
-        place.seat = leader.listeners.join(consumer)
-        if place.credit:
-            consumer.add_credit(place.credit)
+        state.seat = leader.listeners.join(consumer)
+        if state.credit:
+            consumer.add_credit(state.credit)
         consumer.start()
         if (consumer.wants_ticks or consumer.has_stop) and not self._is_quick:
             self._is_quick = True
             self._tell_from_now_on()
 
-    def _refuse(self, place: _Place, refusal: Refusal) -> None:
-        if self._places.get(place.wish.consumer) is place:
-            self._forget(place.wish.consumer)
-            self._outbox.put(frames.ConsumerRefused(consumer=place.wish.consumer, refusal=refusal))
+    def _refuse(self, state: _ConsumerState, refusal: Refusal) -> None:
+        if self._states.get(state.wish.consumer) is state:
+            self._forget(state.wish.consumer)
+            self._outbox.put(frames.ConsumerRefused(consumer=state.wish.consumer, refusal=refusal))
 
     def _unsubscribe(self, number: int) -> None:
-        place = self._places.get(number)
-        if place is None:
+        state = self._states.get(number)
+        if state is None:
             return
-        if place.consumer is not None:
-            position = place.consumer.progress() or place.position
-            place.consumer.end(frames.ConsumerEnded(consumer=number, position=position))
+        if state.consumer is not None:
+            position = state.consumer.progress() or state.position
+            state.consumer.end(frames.ConsumerEnded(consumer=number, position=position))
             return
         self._forget(number)
-        self._outbox.put(frames.ConsumerEnded(consumer=number, position=place.position))
+        self._outbox.put(frames.ConsumerEnded(consumer=number, position=state.position))
 
     def _ended(self, consumer: ServedConsumer) -> None:
-        place = self._forget(consumer.number)
-        self._leader.listeners.leave(consumer, place.seat)
+        state = self._forget(consumer.number)
+        self._leader.listeners.leave(consumer, state.seat)
 
-    def _forget(self, number: int) -> _Place:
-        place = self._places.pop(number)
-        self._credit_bytes -= place.wish.credit_bytes
+    def _forget(self, number: int) -> _ConsumerState:
+        state = self._states.pop(number)
+        self._credit_bytes -= state.wish.credit_bytes
         self._leader.consumers -= 1
-        self._leader.context.quotas.left(place.counted)
-        return place
+        self._leader.context.quotas.left(state.counted)
+        return state
 
     async def _end_all(self) -> None:
-        for number, place in list(self._places.items()):
-            await cancel_and_wait(place.task)
-            if place.consumer is not None:
-                await place.consumer.close()
-            elif number in self._places:
+        for number, state in list(self._states.items()):
+            await cancel_and_wait(state.task)
+            if state.consumer is not None:
+                await state.consumer.close()
+            elif number in self._states:
                 self._forget(number)
 
     # --- progress ---
@@ -283,8 +283,8 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
             idle_ms = self._leader.settings.idle_signal_ms
             await runtime.sleep_ms(idle_ms if self._is_quick else PROGRESS_MS)
             kind = Kind.FOLLOW if self._is_quick else Kind.EMPTY_ANSWER
-            await self._scheduler.turn(kind, PROGRESS_US + len(self._places))
-            consumers = [p.consumer for p in self._places.values() if p.consumer is not None]
+            await self._scheduler.turn(kind, PROGRESS_US + len(self._states))
+            consumers = [p.consumer for p in self._states.values() if p.consumer is not None]
             if any(consumer.has_stop for consumer in consumers):
                 self._check_stops(consumers)
             is_due = runtime.monotonic_ms() - self._told_ms >= PROGRESS_MS
@@ -301,34 +301,34 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
     def _is_idle(self) -> bool:
         """Return whether no consumer has sent anything since the previous call."""
         is_idle = True
-        for place in self._places.values():
-            if place.consumer is not None and place.seen != place.consumer.sent:
-                place.seen, is_idle = place.consumer.sent, False
+        for state in self._states.values():
+            if state.consumer is not None and state.seen != state.consumer.sent:
+                state.seen, is_idle = state.consumer.sent, False
         return is_idle
 
     def _tell(self) -> None:
         """Send Progress for consumers at the tail, and for others that were sent no new data."""
         self._told_ms = self._leader.runtime.monotonic_ms()
-        begun = [p for p in self._places.values() if p.consumer is not None]
+        begun = [p for p in self._states.values() if p.consumer is not None]
         current, tick, position = [], self._leader.signal(), self._leader.position
-        for place in begun:
-            consumer = place.consumer
+        for state in begun:
+            consumer = state.consumer
             assert consumer is not None
             if consumer.is_at_tail and consumer.progress() is not None:
-                current.append(place.wish.consumer)
-                place.position = position
-            elif place.told == consumer.sent:
-                self._tell_one(place, consumer)
-            place.told = consumer.sent
+                current.append(state.wish.consumer)
+                state.position = position
+            elif state.told == consumer.sent:
+                self._tell_one(state, consumer)
+            state.told = consumer.sent
         if current:
             to_all = len(current) == len(begun)
             self._put_progress(position, tick, () if to_all else tuple(current))
 
-    def _tell_one(self, place: _Place, consumer: ServedConsumer) -> None:
+    def _tell_one(self, state: _ConsumerState, consumer: ServedConsumer) -> None:
         position = consumer.progress()
-        if position is not None and position != place.position:
-            place.position = position
-            self._put_progress(position, consumer.last_tick, (place.wish.consumer,))
+        if position is not None and position != state.position:
+            state.position = position
+            self._put_progress(position, consumer.last_tick, (state.wish.consumer,))
 
     def _put_progress(self, position: Position, tick: int, consumers: tuple[int, ...]) -> None:
         if self._outbox.backlog > MOST_BACKLOG:

@@ -1,8 +1,8 @@
 """The node's side of one native consumer: flow control, filtering and the end bound.
 
 A consumer is in one of three states. At the tail it has no task, and each batch is pushed to it
-when it is acknowledged. When it runs out of credit it falls behind, and keeps only its place in the
-tail buffer. When the buffer no longer reaches back to that place, a task reads the archive and
+when it is acknowledged. When it runs out of credit it falls behind, and keeps only its position in the
+tail buffer. When the buffer no longer reaches back to that position, a task reads the archive and
 the log until the consumer can attach again. A slow consumer never delays producers or others.
 
 ``Progress`` and tick signals pass only messages that were sent, were filtered out, or belong to
@@ -28,7 +28,7 @@ from msgspec import structs
 from woodpecker.base.runtime.scheduler import Kind
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import OutOfRange, WoodpeckerError
-from woodpecker.log.rules.channel_snapshots import Place, lacks_tombstone
+from woodpecker.log.rules.channel_snapshots import SnapshotPosition, lacks_tombstone
 from woodpecker.observability.names import Counter
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
@@ -678,8 +678,10 @@ class ServedConsumer:
         if (needed := self._wish.needs_tombstones_from) is None:
             return
         removed_end = self._serving.sequencer.fold.archives.of(self.vcid).tombstones_end
-        place = Place(position.seq, position.index, tombstones_end=(needed.seq, needed.index))
-        if lacks_tombstone(place, removed_end):
+        at = SnapshotPosition(
+            position.seq, position.index, tombstones_end=(needed.seq, needed.index)
+        )
+        if lacks_tombstone(at, removed_end):
             text = (
                 f"compaction has removed tombstones between seq {position.seq} and "
                 f"{removed_end[0]} that were not read yet; raise the channel's delete_retention_ms"

@@ -38,13 +38,15 @@ async def offset_at(serving: Serving, vcid: int, position: Position) -> int:
     # The index gives the marks on both sides, so that only the log between them is read.
     tail = sequencer.acked, sequencer.acked_offset(vcid)
     _, end = await serving.index.offset_from(vcid, position.seq + (position.index > 0), tail)
-    seq, first = await serving.index.place_of_offset(vcid, end - 1)
+    seq, first = await serving.index.start_of_offset(vcid, end - 1)
     if not 0 < seq <= position.seq:
         seq = first = 0
         if position.seq > max(log_floor(serving, vcid), sequencer.fold.counted_from):
             with suppress(OutOfRange):
                 seq = max(await low_at(serving, position.seq), sequencer.fold.counted_from)
-    reader = OffsetReader(serving, vcid, max(first, archive.end_offset), end, place=(seq, first))
+    reader = OffsetReader(
+        serving, vcid, max(first, archive.end_offset), end, scan_start=(seq, first)
+    )
     async for batch in reader.batches():
         if (offset := batch.offset_at(position)) < batch.end:
             return offset

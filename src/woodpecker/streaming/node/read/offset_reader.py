@@ -71,11 +71,11 @@ class OffsetReader:
     Args:
         end: an acknowledged offset. To leave out open transactions, pass the last stable offset.
         committed: whether to leave out aborted batches.
-        place: a place in the log at or before the first batch. The closer, the less is scanned.
+        scan_start: a position in the log at or before the first batch. The closer, the less is scanned.
 
     Attributes:
         next: all offsets below it were returned or hold no message.
-        place: where the log is scanned from for ``next``.
+        scan_start: where the log is scanned from for ``next``.
         admit: see ``Slices.try_block``.
     """
 
@@ -87,9 +87,9 @@ class OffsetReader:
         end: int,
         *,
         committed: bool = False,
-        place: BatchStart = (0, 0),
+        scan_start: BatchStart = (0, 0),
     ) -> None:
-        self.next, self.end, self.place = first, end, place
+        self.next, self.end, self.scan_start = first, end, scan_start
         self.admit: Callable[[int], bool] | None = None
         self._serving = serving
         self._fold = serving.sequencer.fold
@@ -138,14 +138,14 @@ class OffsetReader:
     async def locate(self) -> int:
         """Return the seq from which the log would be read next. Raises: the errors of the store."""
         serving, fold, vcid = self._serving, self._fold, self._vcid
-        self.place = max(self.place, await serving.index.place_of_offset(vcid, self.next))
+        self.scan_start = max(self.scan_start, await serving.index.start_of_offset(vcid, self.next))
         floor = log_floor(serving, vcid)
         if self.next >= first_counted_offset(fold, vcid):
             # From there on batches carry their own offsets, so the 0 is never used.
-            self.place = max(self.place, (max(floor, fold.counted_from), 0))
-        elif self.place[0] < floor and not self.is_in_archive:
-            self.place = floor, await self._count_back(floor)
-        return self.place[0]
+            self.scan_start = max(self.scan_start, (max(floor, fold.counted_from), 0))
+        elif self.scan_start[0] < floor and not self.is_in_archive:
+            self.scan_start = floor, await self._count_back(floor)
+        return self.scan_start[0]
 
     def _skip_removed(self) -> None:
         self.next = max(self.next, min(self.end, self._serving.starts.sequenced(self._vcid).offset))
@@ -170,7 +170,9 @@ class OffsetReader:
     async def _from_log(self, max_bytes: int, time_ms: int | None) -> list[NumberedBatch]:
         serving = self._serving
         if time_ms is not None:
-            self.place = max(self.place, await serving.index.place_of_time(self._vcid, time_ms))
+            self.scan_start = max(
+                self.scan_start, await serving.index.start_of_time(self._vcid, time_ms)
+            )
         reader = ChannelReader(serving, self._vcid, await self.locate())
         batches = None if self.is_in_archive else await reader.next_batches()
         self._skip_removed()
@@ -185,7 +187,7 @@ class OffsetReader:
     def _numbered(
         self, batches: Iterable[LogBatch], reader: ChannelReader, room_bytes: int
     ) -> list[NumberedBatch]:
-        found, offset, wanted, end = [], self.place[1], self.next, self.end
+        found, offset, wanted, end = [], self.scan_start[1], self.next, self.end
         serving, committed = self._serving, self._is_committed
         for batch in batches:
             meta = batch.meta
@@ -204,9 +206,9 @@ class OffsetReader:
             self.next = offset
             if offset >= end or room_bytes <= 0:
                 self.next = min(offset, end)
-                self.place = (meta.seq, first) if offset > end else (meta.end, offset)
+                self.scan_start = (meta.seq, first) if offset > end else (meta.end, offset)
                 return found
-        self.place = reader.assembly.next_seq, offset
+        self.scan_start = reader.assembly.next_seq, offset
         return found
 
     async def _count_back(self, seq: int) -> int:

@@ -65,7 +65,7 @@ class Run:
         return _since(self.by_vcid.get(vcid, []), seq)
 
     def with_grants(self, vcid: int, seq: int) -> Sequence[LogBatch]:
-        """Return the same as ``of``, with the Grants of the pchannel in their places."""
+        """Return the same as ``of``, with the Grants of the pchannel in their positions."""
         own = self.of(vcid, seq)
         return sorted([*own, *_since(self.grants, seq)], key=_seq_of) if self.grants else own
 

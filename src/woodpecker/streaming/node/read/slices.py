@@ -398,7 +398,7 @@ class Slices:
                 needed, start = needed + 1, one[1] + one[2]
             else:
                 # A slice of at least half a chunk may never be joined. Several such slices then take
-                # the place of one wide request, so that as many bytes are in flight.
+                # the position of one wide request, so that as many bytes are in flight.
                 is_unjoined = CHUNK_BYTES // 2 <= one[0].size_bytes < width * CHUNK_BYTES
                 chunks = one[2] / CHUNK_BYTES if is_unjoined else max(1, one[2] // CHUNK_BYTES)
                 spare_chunks -= chunks

@@ -42,92 +42,92 @@ class Begin:
     read_from: int
 
 
-async def channel_of(place: Serving, vcid: int) -> Vchannel:
+async def channel_of(serving: Serving, vcid: int) -> Vchannel:
     """Return a channel from the fold, proving ownership before reporting an unknown one [C7].
 
     Raises: Refused: GONE if it does not exist; MOVED if it may exist on a newer leader.
     """
-    fold = place.sequencer.fold
+    fold = serving.sequencer.fold
     channel = fold.vchannels.get(vcid)
     if channel is None:
         if refusal := ceded(fold, vcid):
             raise Refused(refusal)
         if vcid not in fold.deleted:
-            await place.prove()
+            await serving.prove()
         raise Refused(gone(vcid))
     return channel
 
 
-async def checked_channel(place: Serving, vcid: int, given: Start | Stop) -> Vchannel:
+async def checked_channel(serving: Serving, vcid: int, given: Start | Stop) -> Vchannel:
     """Do the same as ``channel_of``, and refuse a position of another partition [C802, C805]."""
-    channel = await channel_of(place, vcid)
+    channel = await channel_of(serving, vcid)
     if given.origin is not None:
         position = Position(given.value, given.index, term=given.term).of(given.origin)
         own = PartitionId(vcid, channel.number, channel.tick)
-        refusal = place.history.refusal_of_origin(position, own, channel.name)
+        refusal = serving.history.refusal_of_origin(position, own, channel.name)
         if refusal and refusal.reason != FOREIGN:
             raise Refused(refusal)
         if refusal and not (
-            is_restored(place.name) and place.history.may_be_unnoted_original(given.origin, own)
+            is_restored(serving.name) and serving.history.may_be_unnoted_original(given.origin, own)
         ):
-            kept = await _start_for(place, vcid, Position(0))
+            kept = await _start_for(serving, vcid, Position(0))
             raise Refused(replace(refusal, earliest=kept.position.seq))
     return channel
 
 
-async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
-    """Resolve ``start`` into the place where a consumer of the channel begins.
+async def begin_of(serving: Serving, vcid: int, start: Start) -> Begin:
+    """Resolve ``start`` into the position where a consumer of the channel begins.
 
     Raises: Refused: OUT_OF_RANGE; INVALID if the position is that of another partition; MOVED,
         GONE, UNAVAILABLE and others.
     """
-    channel = await checked_channel(place, vcid, start)
-    await _check_term(place, start)
-    position = await _position_of(place, vcid, start)
-    acked = place.sequencer.acked
+    channel = await checked_channel(serving, vcid, start)
+    await _check_term(serving, start)
+    position = await _position_of(serving, vcid, start)
+    acked = serving.sequencer.acked
     if position.seq > acked:
         # A replaced leader must not report that a seq is beyond the tail.
-        await place.prove()
-        acked = place.sequencer.acked
+        await serving.prove()
+        acked = serving.sequencer.acked
         if position.seq > acked:
             text = f"seq {position.seq} is beyond the tail of channel {channel.name!r} ({acked}); "
             text += "start at or before the tail, or at 'latest'"
             raise Refused(Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text))
-    channel = await channel_of(place, vcid)
-    kept = await _start_for(place, vcid, position)
-    acked, earliest = place.sequencer.acked, kept.position.seq
+    channel = await channel_of(serving, vcid)
+    kept = await _start_for(serving, vcid, position)
+    acked, earliest = serving.sequencer.acked, kept.position.seq
     if position < kept.position and position.seq != acked:
         if _is_missed(kept, start.form, position):
             raise Refused(out_of_range(channel, position.seq, earliest))
         position = min(kept.position, Position(acked))
-    known = place.earliest
+    known = serving.earliest
     try:
-        low = await _low_in_log(place, vcid, position, acked)
+        low = await _low_in_log(serving, vcid, position, acked)
     except Refused:
         # If the log was trimmed in the meantime, the position may be in the archive now.
-        if place.earliest > known:
-            return await begin_of(place, vcid, start)
+        if serving.earliest > known:
+            return await begin_of(serving, vcid, start)
         raise
     if low is None:
         # The slices need no ``low``, and the channel's creation is a valid one for any position.
-        position = replace(position, low=channel.seq, term=place.term)
+        position = replace(position, low=channel.seq, term=serving.term)
         return Begin(position=position, read_from=channel.seq)
-    is_cut = low < place.earliest and position.seq != earliest
-    if is_cut and place.earliest > known:
-        return await begin_of(place, vcid, start)
+    is_cut = low < serving.earliest and position.seq != earliest
+    if is_cut and serving.earliest > known:
+        return await begin_of(serving, vcid, start)
     if is_cut and start.form not in _BY_SEARCH:
         # The beginning of a transaction that is delivered there was trimmed. That must not be
         # skipped silently [C32].
-        raise Refused(out_of_range(channel, position.seq, max(earliest, place.earliest)))
-    if start.form in FROM_FIRST_KEPT and place.sequencer.fold.features < SUBSCRIPTIONS_IN_LOG:
+        raise Refused(out_of_range(channel, position.seq, max(earliest, serving.earliest)))
+    if start.form in FROM_FIRST_KEPT and serving.sequencer.fold.features < SUBSCRIPTIONS_IN_LOG:
         # The log may be trimmed up to the channel's first message, and a cursor cannot lie below.
         position = max(position, Position(low))
-    first = read_from(replace(position, low=low), earliest=place.earliest)
-    position = replace(position, low=min(low, position.seq), term=place.term)
+    first = read_from(replace(position, low=low), earliest=serving.earliest)
+    position = replace(position, low=min(low, position.seq), term=serving.term)
     return Begin(position=position, read_from=first)
 
 
-async def may_have_gap(place: Serving, vcid: int, start: Start) -> bool:
+async def may_have_gap(serving: Serving, vcid: int, start: Start) -> bool:
     """Return True if a reader resumes at a tick, unless it is certain to miss nothing [C261].
 
     The ticks of removed messages are not stored, so only an older entry that is still in the
@@ -137,38 +137,38 @@ async def may_have_gap(place: Serving, vcid: int, start: Start) -> bool:
     """
     if start.form is not StartForm.TICK:
         return False
-    fold, channel = place.sequencer.fold, await channel_of(place, vcid)
-    kept = place.starts.sequenced(vcid)
+    fold, channel = serving.sequencer.fold, await channel_of(serving, vcid)
+    kept = serving.starts.sequenced(vcid)
     has_first_offset = kept.is_exact and not kept.offset and vcid in fold.offsets
     if has_first_offset or kept.removed_end <= Position(channel.seq + 1):
         return False
     slices = fold.archives.of(vcid).slices
     try:
         if slices and slices[0].first_tick < start.value:
-            seq = await channel_seq_at(place, vcid, start.value)
+            seq = await channel_seq_at(serving, vcid, start.value)
         else:
-            seq = await seq_at(place, start.value)
+            seq = await seq_at(serving, start.value)
             # The search passes over a trim silently, and a leader hears late of its parent's trims.
-            if seq <= place.earliest or seq <= await place.lineage.earliest():
+            if seq <= serving.earliest or seq <= await serving.lineage.earliest():
                 return True
     except OutOfRange:
         return True
     return kept.is_missed_from(Position(seq))
 
 
-async def _start_for(place: Serving, vcid: int, position: Position) -> ChannelStart:
+async def _start_for(serving: Serving, vcid: int, position: Position) -> ChannelStart:
     """Return the channel's start, which is durable and exact if that matters for ``position``."""
     while True:
-        first = place.starts.sequenced(vcid)
-        if position < first.position and place.starts.is_moving(vcid):
-            await place.settled()
-        elif first.is_exact or not first.offset or position.seq >= place.sequencer.acked:
+        first = serving.starts.sequenced(vcid)
+        if position < first.position and serving.starts.is_moving(vcid):
+            await serving.settled()
+        elif first.is_exact or not first.offset or position.seq >= serving.sequencer.acked:
             return first
         else:
-            slices = place.sequencer.fold.archives.of(vcid).slices
+            slices = serving.sequencer.fold.archives.of(vcid).slices
             if slices and position.seq >= slices[0].end_seq:
                 return first
-            await exact_start(place, vcid)
+            await exact_start(serving, vcid)
 
 
 def _is_missed(first: ChannelStart, form: StartForm, position: Position) -> bool:
@@ -178,9 +178,9 @@ def _is_missed(first: ChannelStart, form: StartForm, position: Position) -> bool
     return form not in _BY_SEARCH and not is_earliest and first.is_missed_from(position)
 
 
-async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int) -> int | None:
+async def _low_in_log(serving: Serving, vcid: int, position: Position, acked: int) -> int | None:
     """Return where to read the log from for a position, or None if it is in the archive."""
-    sequencer = place.sequencer
+    sequencer = serving.sequencer
     if position.seq < sequencer.fold.archives.of(vcid).end_seq:
         return None
     if position.seq == sequencer.acked:
@@ -188,85 +188,85 @@ async def _low_in_log(place: Serving, vcid: int, position: Position, acked: int)
     needed = read_low(sequencer.fold, vcid, sequencer.low)
     if position.seq < needed:
         position = Position(needed)
-    return max(needed, await _low_of(place, position, acked))
+    return max(needed, await _low_of(serving, position, acked))
 
 
-async def _check_term(place: Serving, start: Start) -> None:
+async def _check_term(serving: Serving, start: Start) -> None:
     """Raise Refused if a position comes from another history [C131], or from a newer leader."""
-    if refusal := place.history.refusal(Position(start.value, start.index, term=start.term)):
+    if refusal := serving.history.refusal(Position(start.value, start.index, term=start.term)):
         raise Refused(refusal)
-    if start.term > place.term:
+    if start.term > serving.term:
         # If this log has a newer leader, the proof fails and sends the client there [C803].
-        await place.prove()
-        refusal = of_later_copy(start.term, place.term)
+        await serving.prove()
+        refusal = of_later_copy(start.term, serving.term)
         # A client that does not know of a split gives the positions of its own messages the
         # parent's term [C212].
-        if refusal or not place.sequencer.fold.parent:
-            raise Refused(refusal or of_no_leader(start.term, place.term))
+        if refusal or not serving.sequencer.fold.parent:
+            raise Refused(refusal or of_no_leader(start.term, serving.term))
 
 
-async def _position_of(place: Serving, vcid: int, start: Start) -> Position:
+async def _position_of(serving: Serving, vcid: int, start: Start) -> Position:
     match start.form:
         case StartForm.EARLIEST:
-            await apply_age(place, vcid)
+            await apply_age(serving, vcid)
             return Position(0)
         case StartForm.LATEST:
-            tail = Position(place.sequencer.acked, low=place.sequencer.low)
-            tail = await stable_position(place, vcid) or tail
+            tail = Position(serving.sequencer.acked, low=serving.sequencer.low)
+            tail = await stable_position(serving, vcid) or tail
             # A replaced leader's tail lies before what its successor has acknowledged [C30].
-            await place.prove()
+            await serving.prove()
             return tail
         case StartForm.SEQ | StartForm.POSITION:
             return Position(start.value, start.index, low=start.low)
         case StartForm.AFTER:
             return Position(start.value, start.index, low=start.low).after()
         case StartForm.TICK | StartForm.TIME:
-            await apply_age(place, vcid)
+            await apply_age(serving, vcid)
             # A replica begins there, and the search would take several reads of the bucket.
             if start.value <= FIRST_TICK:
                 return Position(0)
-            acked = place.sequencer.acked
-            seq = await channel_seq_at(place, vcid, start.value)
+            acked = serving.sequencer.acked
+            seq = await channel_seq_at(serving, vcid, start.value)
             # Nothing here is that recent, but a newer leader may have such messages.
             if seq == acked:
-                await place.prove()
+                await serving.prove()
             return Position(seq)
 
 
-async def stable_position(place: Serving, vcid: int) -> Position | None:
+async def stable_position(serving: Serving, vcid: int) -> Position | None:
     """Return the position before which consumers pause, or None if no transaction is open [C78]."""
-    oldest = place.isolation.oldest_open(vcid)
+    oldest = serving.isolation.oldest_open(vcid)
     if oldest is None:
         return None
-    earliest = max(place.earliest, (await channel_of(place, vcid)).trim_before)
+    earliest = max(serving.earliest, (await channel_of(serving, vcid)).trim_before)
     if oldest.seq >= earliest:
-        return Position(oldest.seq, 0, oldest.tick - 1, oldest.low, place.term)
+        return Position(oldest.seq, 0, oldest.tick - 1, oldest.low, serving.term)
     # The beginning of the transaction was trimmed.
-    seq = min(earliest, place.sequencer.acked)
-    return Position(seq, low=await _low_of(place, Position(seq), place.sequencer.acked))
+    seq = min(earliest, serving.sequencer.acked)
+    return Position(seq, low=await _low_of(serving, Position(seq), serving.sequencer.acked))
 
 
-async def _low_of(place: Serving, position: Position, acked: int) -> int:
+async def _low_of(serving: Serving, position: Position, acked: int) -> int:
     """Return the seq of the batch to read from to see the delivery at ``position`` in full."""
     try:
-        if 0 <= position.low <= position.seq and await _begins_at(place, position.low, acked):
+        if 0 <= position.low <= position.seq and await _begins_at(serving, position.low, acked):
             return position.low
-        return await low_at(place, position.seq)
+        return await low_at(serving, position.seq)
     except OutOfRange as error:
-        raise Refused(place.trimmed(position.seq, error)) from error
+        raise Refused(serving.trimmed(position.seq, error)) from error
 
 
-async def _begins_at(place: Serving, seq: int, acked: int) -> bool:
+async def _begins_at(serving: Serving, seq: int, acked: int) -> bool:
     """Return whether a batch begins at ``seq``. This validates a ``low`` sent by a client."""
     if seq == acked:
         return True
-    number = place.tail.attach(seq)
+    number = serving.tail.attach(seq)
     if number is not None:
-        slot = place.tail.read(number)
+        slot = serving.tail.read(number)
         while slot is not None and slot.meta is None:
-            slot = place.tail.read(slot.number + 1)
+            slot = serving.tail.read(slot.number + 1)
         return slot is not None and slot.meta is not None and slot.meta.seq == seq
-    if seq < place.earliest:
+    if seq < serving.earliest:
         return False
-    run = await place.runs.at(seq, acked)
+    run = await serving.runs.at(seq, acked)
     return run.holding(seq).meta.seq == seq

@@ -23,8 +23,8 @@ from woodpecker.streaming.core.read.marks import (
     Span,
     offset_from,
     part_bytes,
-    place_of_offset,
-    place_of_time,
+    start_of_offset,
+    start_of_time,
 )
 from woodpecker.streaming.node.read.lineage import Lineage
 
@@ -73,21 +73,21 @@ class OffsetIndex:
 
     # --- lookups ---
 
-    async def place_of_offset(self, vcid: int, offset: int) -> BatchStart:
-        """Return a place at or before the batch that contains ``offset`` [C36].
+    async def start_of_offset(self, vcid: int, offset: int) -> BatchStart:
+        """Return a position at or before the batch that contains ``offset`` [C36].
 
         Its seq is 0 if the index knows none. Raises: Unavailable.
         """
         span = await self._last(lambda span: span.before(vcid)[0] <= offset)
-        return (0, 0) if span is None else place_of_offset(span, vcid, offset)
+        return (0, 0) if span is None else start_of_offset(span, vcid, offset)
 
-    async def place_of_time(self, vcid: int, time_ms: int) -> BatchStart:
-        """Return a place at or before the first message with a time of ``time_ms`` or later.
+    async def start_of_time(self, vcid: int, time_ms: int) -> BatchStart:
+        """Return a position at or before the first message with a time of ``time_ms`` or later.
 
         Its seq is 0 if the index knows none. Raises: Unavailable.
         """
         span = await self._last(lambda span: span.before(vcid)[1] < time_ms)
-        return (0, 0) if span is None else place_of_time(span, vcid, time_ms)
+        return (0, 0) if span is None else start_of_time(span, vcid, time_ms)
 
     async def knows_older(self) -> bool:
         """Return whether messages written before offsets were counted are indexed too.
@@ -98,7 +98,7 @@ class OffsetIndex:
         return bool(refs) and refs[0].begin < self._fold.counted_from
 
     async def offset_from(self, vcid: int, seq: int, tail: BatchStart) -> BatchStart:
-        """Return a place at or after ``seq``. Messages of the channel may lie between the two.
+        """Return a position at or after ``seq``. Messages of the channel may lie between the two.
 
         Args:
             tail: the current end of the log and the channel's next offset there.

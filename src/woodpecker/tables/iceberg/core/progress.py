@@ -189,10 +189,12 @@ def _commit_of(progress: SinkProgress | None) -> str | None:
     return None if progress is None else progress.commit
 
 
-def same_partitions(places: Sequence[PartitionPosition], ends: Sequence[PartitionPosition]) -> int:
+def same_partitions(
+    positions: Sequence[PartitionPosition], ends: Sequence[PartitionPosition]
+) -> int:
     """Count the stored places, from partition 0 on, whose partitions the channel still has."""
-    pairs = enumerate(zip(places, ends, strict=False))
-    return next((at for at, (a, b) in pairs if a.vcid != b.vcid), min(len(places), len(ends)))
+    pairs = enumerate(zip(positions, ends, strict=False))
+    return next((at for at, (a, b) in pairs if a.vcid != b.vcid), min(len(positions), len(ends)))
 
 
 def is_same_channel(
@@ -206,7 +208,7 @@ def is_same_channel(
         return stored.created_tick == created_tick
     if has_subscription:
         return True
-    is_newer = 0 <= max(place.tick for place in stored.places) < created_tick
+    is_newer = 0 <= max(position.tick for position in stored.places) < created_tick
     return False if is_newer or vcid != stored.places[0].vcid else None
 
 

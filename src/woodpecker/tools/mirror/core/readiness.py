@@ -123,7 +123,7 @@ def late_commits(
         keys = (f"{kind}:{group.name}" for kind in (kinds.ACTIVE, kinds.PENDING, kinds.UNCOPIED))
         if late and not any(key in allowed for key in keys):
             found.append(
-                f"group {group.name} has later offsets in the source, in {_places(late)}: "
+                f"group {group.name} has later offsets in the source, in {_partition_names(late)}: "
                 f"stop its consumers, and {_reset_advice(group.name, late)}"
             )
     return found
@@ -339,14 +339,14 @@ def _differences(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     yield (
         kinds.DIVERGED,
         _names(ahead),
-        f"has read further in the source than here, where it would repeat messages of {_places(ahead)}",
+        f"has read further in the source than here, where it would repeat messages of {_partition_names(ahead)}",
         f"stop its consumers, and {_reset_advice(group.name, ahead)}",
     )
     beyond = [key for key in there if key not in group.own and there[key] > _end_of(facts, key)]
     yield (
         kinds.BEYOND_END,
         _names(beyond),
-        f"has an offset beyond the end of {_places(beyond)}, and would continue at the end here",
+        f"has an offset beyond the end of {_partition_names(beyond)}, and would continue at the end here",
         "reset its offsets in the source",
     )
     stale = _stale(facts, group) if group.copy_error or not group.is_followed else {}
@@ -354,7 +354,7 @@ def _differences(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     yield (
         kinds.UNCOPIED,
         _names(stale),
-        f"lacks the source's offsets in {_places(stale)}, because {reason}",
+        f"lacks the source's offsets in {_partition_names(stale)}, because {reason}",
         f"correct that, or {_reset_advice(group.name, stale)}",
     )
     # Copiers remove these offsets unless the group has moved [C271].
@@ -368,7 +368,7 @@ def _differences(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     yield (
         kinds.DELETED,
         _names(deleted),
-        f"has copied offsets in {_places(deleted)} that the source has deleted",
+        f"has copied offsets in {_partition_names(deleted)} that the source has deleted",
         "choose where it continues with `woodpecker group reset`",
     )
 
@@ -395,7 +395,7 @@ def _names(keys: Iterable[Key]) -> set[str]:
     return {name for name, _ in keys}
 
 
-def _places(keys: Iterable[Key]) -> str:
+def _partition_names(keys: Iterable[Key]) -> str:
     """Name these partitions."""
     return first_few([f"{name}:{number}" for name, number in sorted(keys)])
 
