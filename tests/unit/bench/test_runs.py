@@ -173,7 +173,7 @@ def test_the_command_writes_json_compares_and_draws(tmp_path):
         ["append", "--mode", "slow"],
         ["append", "--server", "none"],
         ["append", "--compare", "none.json"],
-        ["append", "--plot", "/x.svg"],
+        ["append", "--plot", "/none/x.svg"],
         ["append", "--json", "/none/x.json"],
     ],
 )
