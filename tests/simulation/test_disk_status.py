@@ -10,7 +10,7 @@ from tests.simulation.small_disk import LEAST_DISK_BYTES, MB, Topic, run
 from woodpecker.cli.cluster.status import _disk_line
 from woodpecker.cli.common.output import bytes_text
 from woodpecker.log.rules.ids import Kind
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.cluster.disks import disks_of
 from woodpecker.streaming.requests import DescribeCluster

@@ -25,7 +25,7 @@ import woodpecker as wp
 from woodpecker.log.rules import disk_space
 from woodpecker.log.rules.ids import Kind
 from woodpecker.observability.names import Gauge
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.archive import expiry

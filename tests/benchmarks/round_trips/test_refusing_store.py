@@ -19,7 +19,7 @@ from woodpecker.kafka.backend.refusals import RETRIABLE
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.log.storage.cloud_errors import Login, map_write
 from woodpecker.log.storage.url import parse_store_url
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.testing.virtual import run

@@ -8,7 +8,7 @@ import woodpecker as wp
 from woodpecker.app.streaming import access_of
 from woodpecker.base.security.credentials import Access
 from woodpecker.server.console import open_ports
-from woodpecker.server.console.survey import survey
+from woodpecker.server.findings.survey import survey
 
 
 async def test_a_cluster_that_demands_a_login_is_not_probed(monkeypatch):

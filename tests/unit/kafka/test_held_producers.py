@@ -13,7 +13,7 @@ from tests.unit.server.test_console import _node, _state
 
 from woodpecker.kafka.connection import producer_watch
 from woodpecker.log.storage.memory import MemoryObjectStore
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.cluster.held_producers import (
     FEW_REQUESTS,

@@ -15,7 +15,7 @@ from tests.unit.kafka.txn_kit import txn_batch
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.archive import slowing

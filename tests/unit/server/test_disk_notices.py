@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, PchannelInfo
 

@@ -24,7 +24,7 @@ from woodpecker.log.journal import disk_writes
 from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.log.metadata.node_session import NodeSession
 from woodpecker.log.rules.membership import NodeState
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.server.roles import journal_child, logstore
 from woodpecker.server.roles.logstore import Service, ServiceSettings, make_settings
 from woodpecker.streaming.requests import ClusterState

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from woodpecker.base.host.memory import available_bytes
-from woodpecker.server.console.findings import short_of_memory
+from woodpecker.server.findings.findings import short_of_memory
 from woodpecker.server.memory import (
     JOURNAL,
     journal_within,

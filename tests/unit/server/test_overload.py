@@ -8,7 +8,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_service
 
 from woodpecker.base.runtime.scheduler import Kind
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.server.roles.streaming_pages import _turn_metrics
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.core.cluster.overload import (

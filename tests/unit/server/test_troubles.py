@@ -15,11 +15,11 @@ from woodpecker.base.security.keyring import Keyring
 from woodpecker.cli.cluster import status, stream_nodes
 from woodpecker.server.console import overview
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.attention import PROBLEM
 from woodpecker.server.console.backend import Backend, View
-from woodpecker.server.console.findings import Survey
-from woodpecker.server.console.health_notices import silent_journals
 from woodpecker.server.console.login import UsersOnly
+from woodpecker.server.findings.attention import PROBLEM
+from woodpecker.server.findings.findings import Survey
+from woodpecker.server.findings.health_notices import silent_journals
 from woodpecker.server.roles.troubles import Troubles
 from woodpecker.streaming.auth.audit import PREFIX
 from woodpecker.streaming.client.client import StreamingClient

@@ -11,7 +11,7 @@ import pytest
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, member_on, send_steadily, three_members
 from woodpecker.bench.distant.model import run_model
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator

@@ -13,7 +13,7 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import member_on, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.log.write.writer import pacer_of
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES

@@ -16,7 +16,7 @@ from woodpecker.cli.cluster.rebalance import plan_lines
 from woodpecker.cli.cluster.status import _rebalance_lines
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.log.upkeep.holds import holding
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES, LAYOUT

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from tests.unit.streaming.node.kit import Cluster
 
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import DescribeCluster

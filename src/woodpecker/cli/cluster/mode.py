@@ -126,7 +126,7 @@ def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
 
 def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
     """Raises: InvalidRequest: fewer than three can be written, or two share a machine."""
-    from woodpecker.server.console.findings import share_a_machine
+    from woodpecker.server.findings.findings import share_a_machine
 
     count = len(cluster.writable)
     if count < JOURNALS <= len(cluster.answering):

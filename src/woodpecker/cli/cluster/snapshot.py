@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from woodpecker.log.rules.manifest import Manifest
     from woodpecker.log.rules.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.findings import Survey
+    from woodpecker.server.findings.findings import Survey
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.ports import Dialer
@@ -131,7 +131,7 @@ async def take(session: Session, client: Client, *, is_hurried: bool = False) ->
     """
     from woodpecker.cli.cluster.unmatched_rules import own_prefixes
     from woodpecker.log.metadata.last_backup import load_last_backup
-    from woodpecker.server.console.survey import survey_store, with_members
+    from woodpecker.server.findings.survey import survey_store, with_members
 
     store = client.environment.catalog.store
     # Loading gRPC holds up the loop, so it must precede everything that has a time limit.
@@ -184,7 +184,7 @@ async def _reach_journals(
     """Return each journal, whether it answers, and why it refuses this client, if it does."""
     from woodpecker.app.client import cluster_of
     from woodpecker.log.metadata.node_records import NodeRecords
-    from woodpecker.server.console.health_notices import is_beating
+    from woodpecker.server.findings.health_notices import is_beating
 
     env = client.environment
 
@@ -227,7 +227,7 @@ async def _ask_service(
     session: Session, client: Client, surveying: asyncio.Task[Survey], deadline: Deadline
 ) -> _Service:
     """Ask the members and their coordinator, while they prove that they have this store."""
-    from woodpecker.server.console.survey import probe_ports
+    from woodpecker.server.findings.survey import probe_ports
     from woodpecker.streaming.store_proof import of_other_stores
 
     env, proofs = client.environment, list[asyncio.Task[set[str]]]()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from woodpecker.log.rules.manifest import Manifest
     from woodpecker.log.rules.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.findings import Survey
+    from woodpecker.server.findings.findings import Survey
     from woodpecker.streaming.core.cluster.mixture import Part
     from woodpecker.streaming.requests import ClusterState
 
@@ -123,7 +123,7 @@ def _of_modes(
 
 def _refusing(cluster: Cluster) -> list[Need]:
     from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.attention import NOTICE
+    from woodpecker.server.findings.attention import NOTICE
 
     members = {one["node"]: one["refusal"] for one in cluster.members if one["refusal"]}
     return [
@@ -140,7 +140,7 @@ def _refusing(cluster: Cluster) -> list[Need]:
 
 def _unchecked(left_out: Sequence[str]) -> list[Need]:
     from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.attention import NOTICE
+    from woodpecker.server.findings.attention import NOTICE
 
     text = f"Some checks took too long and were left out: {'; '.join(left_out)}."
     return [Need(level=NOTICE, text=text, command="woodpecker doctor")] if left_out else []
@@ -157,7 +157,7 @@ def _facts(
     backup_ms: int | None = None,
     left_out: Sequence[str] = (),
 ) -> dict[str, Any]:
-    from woodpecker.server.console.findings import Observed, findings_of
+    from woodpecker.server.findings.findings import Observed, findings_of
 
     seen = Observed(
         now_ms=client.environment.runtime.now_us() // 1000, state=state, journals=cluster.journals,

@@ -11,7 +11,7 @@
 
 ``search.py`` searches partitions one after another, with a budget for each request and a position
 to resume from. ``slow_reads.py`` limits the wait for messages, and names the quotas that may have
-caused it. ``findings.py`` builds the one list of findings for the console, ``status`` and
-``doctor``, and ``log/rules/durability.py`` has their rule of durability. ``history.py`` keeps the
-samples for the graphs, which come from the coordinator's memory.
+caused it. The console shares ``server/findings`` with ``status`` and ``doctor``, and
+``log/rules/durability.py`` has their rule of durability. ``history.py`` keeps the samples for the
+graphs, which come from the coordinator's memory.
 """

@@ -11,7 +11,7 @@ from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.text import first_few
 from woodpecker.errors import WoodpeckerError
 from woodpecker.server.console.answers import Mirror, Need
-from woodpecker.server.console.attention import NOTICE, PROBLEM, span_text
+from woodpecker.server.findings.attention import NOTICE, PROBLEM, span_text
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.mirror.health import (
     LATE_MS,

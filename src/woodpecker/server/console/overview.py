@@ -22,7 +22,11 @@ from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.attention import (
+from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.history import SAMPLE_MS, History
+from woodpecker.server.console.login import OwnerOnly
+from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
+from woodpecker.server.findings.attention import (
     NOTICE,
     PROBLEM,
     is_served,
@@ -30,13 +34,9 @@ from woodpecker.server.console.attention import (
     survival_of,
     why_not,
 )
-from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.findings import Observed, Survey, findings_of
-from woodpecker.server.console.health_notices import is_beating
-from woodpecker.server.console.history import SAMPLE_MS, History
-from woodpecker.server.console.login import OwnerOnly
-from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
-from woodpecker.server.console.survey import stop_reason, survey
+from woodpecker.server.findings.findings import Observed, Survey, findings_of
+from woodpecker.server.findings.health_notices import is_beating
+from woodpecker.server.findings.survey import stop_reason, survey
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.access.permissions import Action

@@ -12,7 +12,7 @@ from tests.unit.streaming.coordinator.test_forgetting import known
 from woodpecker.errors import Conflict
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.log.metadata.memory import MemoryMetadata
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.server.roles.streaming_pages import _down_by_name
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.metadata.node_session import forget_workers
 from woodpecker.streaming.requests import Drain, Move

@@ -11,7 +11,7 @@ from tests.unit.streaming.node.kit import VCID, a_cluster, consume, produce
 from woodpecker.errors import Unavailable
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter, Gauge, Histogram
-from woodpecker.server.console.attention import needs_of
+from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.values import Start, StartForm

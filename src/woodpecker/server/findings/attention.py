@@ -10,11 +10,11 @@ from woodpecker.log.rules.durability import Protection, protection_of
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
-from woodpecker.server.console.cost_notices import cost_notices
-from woodpecker.server.console.disk_notices import disk_notices, slowed_text
-from woodpecker.server.console.health_notices import health_notices
-from woodpecker.server.console.overload_notices import overload_notices, slow_bucket_notices
-from woodpecker.server.console.producer_notices import producer_notices
+from woodpecker.server.findings.cost_notices import cost_notices
+from woodpecker.server.findings.disk_notices import disk_notices, slowed_text
+from woodpecker.server.findings.health_notices import health_notices
+from woodpecker.server.findings.overload_notices import overload_notices, slow_bucket_notices
+from woodpecker.server.findings.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part

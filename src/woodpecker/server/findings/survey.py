@@ -13,8 +13,8 @@ from woodpecker.base.security.credentials import Access
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.server.console.answers import Need
-from woodpecker.server.console.findings import Survey
-from woodpecker.server.console.open_ports import open_ports
+from woodpecker.server.findings.findings import Survey
+from woodpecker.server.findings.open_ports import open_ports
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import published_prefixes
 from woodpecker.streaming.core.records import NodeRecord

@@ -15,7 +15,7 @@ from woodpecker.base.security.tls import NEEDS_CERTIFICATE, client_context, why_
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
 from woodpecker.server.console.answers import Need
-from woodpecker.server.console.attention import PROBLEM, open_to_all
+from woodpecker.server.findings.attention import PROBLEM, open_to_all
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.metadata.store import StreamRecords
