@@ -23,8 +23,8 @@ from tests.unit.streaming.mirror_kit import Copier
 
 from woodpecker.app.streaming import connect
 from woodpecker.base.security.credentials import Access
-from woodpecker.server.console import open_ports
 from woodpecker.server.console.routes import ROOT, ROUTES, document
+from woodpecker.server.findings import open_ports
 from woodpecker.streaming.client.messages import Message
 
 OPENAPI = Path(__file__).resolve().parents[3] / "docs" / "openapi.json"

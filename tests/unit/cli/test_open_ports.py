@@ -7,7 +7,7 @@ from dataclasses import replace
 import woodpecker as wp
 from woodpecker.app.streaming import access_of
 from woodpecker.base.security.credentials import Access
-from woodpecker.server.console import open_ports
+from woodpecker.server.findings import open_ports
 from woodpecker.server.findings.survey import survey
 
 

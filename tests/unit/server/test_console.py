@@ -15,7 +15,8 @@ from woodpecker.server.console import origin_check
 from woodpecker.server.console.history import KEPT_SAMPLES, Recorder
 from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
-from woodpecker.server.findings.attention import mode_needs, needs_of, survival_of
+from woodpecker.server.console.overview import survival_of
+from woodpecker.server.findings.attention import mode_needs, needs_of
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.cluster.draining import nodes_with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month

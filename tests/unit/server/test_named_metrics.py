@@ -15,8 +15,8 @@ from prometheus_client.parser import text_string_to_metric_families
 import woodpecker as wp
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.observability.names import Counter as Count
-from woodpecker.server.console import attention
 from woodpecker.server.exposition import of_workers
+from woodpecker.server.findings import attention
 from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.tally import Tally

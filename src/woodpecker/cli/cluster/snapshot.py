@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from woodpecker.log.client import Client
     from woodpecker.log.rules.manifest import Manifest
     from woodpecker.log.rules.membership import NodeRecord as JournalRecord
-    from woodpecker.server.console.answers import Need
     from woodpecker.server.findings.findings import Survey
+    from woodpecker.server.findings.need import Need
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.ports import Dialer

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from woodpecker.log.client import Client
     from woodpecker.log.rules.manifest import Manifest
     from woodpecker.log.rules.membership import NodeRecord as JournalRecord
-    from woodpecker.server.console.answers import Need
     from woodpecker.server.findings.findings import Survey
+    from woodpecker.server.findings.need import Need
     from woodpecker.streaming.core.cluster.mixture import Part
     from woodpecker.streaming.requests import ClusterState
 
@@ -122,8 +122,8 @@ def _of_modes(
 
 
 def _refusing(cluster: Cluster) -> list[Need]:
-    from woodpecker.server.console.answers import Need
     from woodpecker.server.findings.attention import NOTICE
+    from woodpecker.server.findings.need import Need
 
     members = {one["node"]: one["refusal"] for one in cluster.members if one["refusal"]}
     return [
@@ -139,8 +139,8 @@ def _refusing(cluster: Cluster) -> list[Need]:
 
 
 def _unchecked(left_out: Sequence[str]) -> list[Need]:
-    from woodpecker.server.console.answers import Need
     from woodpecker.server.findings.attention import NOTICE
+    from woodpecker.server.findings.need import Need
 
     text = f"Some checks took too long and were left out: {'; '.join(left_out)}."
     return [Need(level=NOTICE, text=text, command="woodpecker doctor")] if left_out else []

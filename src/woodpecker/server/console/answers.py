@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from woodpecker.server.findings.need import Need
+
 
 class Answer(msgspec.Struct, kw_only=True):
     """A response in which all fields are always present."""
@@ -37,14 +39,6 @@ class Logout(Answer):
 
 
 # ------------------------------------------------------------------------------------- the service
-
-
-class Need(Answer):
-    """A problem or a notice for the operator. ``command`` fixes it or shows details."""
-
-    level: str  # problem, notice
-    text: str
-    command: str
 
 
 class Survival(Answer):

@@ -10,8 +10,9 @@ from contextlib import suppress
 from woodpecker.base.runtime.waves import in_pool
 from woodpecker.base.text import first_few
 from woodpecker.errors import WoodpeckerError
-from woodpecker.server.console.answers import Mirror, Need
+from woodpecker.server.console.answers import Mirror
 from woodpecker.server.findings.attention import NOTICE, PROBLEM, span_text
+from woodpecker.server.findings.need import Need
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.mirror.health import (
     LATE_MS,

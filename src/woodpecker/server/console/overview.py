@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict
 
@@ -16,7 +16,12 @@ from woodpecker.log.client import Client
 from woodpecker.log.metadata.last_backup import load_last_backup
 from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.log.rules.costs import is_billed
-from woodpecker.log.rules.durability import kind_written, writable_journals
+from woodpecker.log.rules.durability import (
+    Protection,
+    kind_written,
+    protection_of,
+    writable_journals,
+)
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.membership import NodeRecord, NodeState
 from woodpecker.observability.prometheus import PREFIX
@@ -31,7 +36,6 @@ from woodpecker.server.findings.attention import (
     PROBLEM,
     is_served,
     needs_of,
-    survival_of,
     why_not,
 )
 from woodpecker.server.findings.findings import Observed, Survey, findings_of
@@ -61,6 +65,7 @@ NO_STORE = "The store cannot be read, so this page may lack channels, journals a
 NO_SURVEY = "The checks of ports, access rules and metadata have not finished."
 MOST_LOGS = 16  # A sample is enough to find the mode, because logs with the same pin are alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
+YES, NO = "yes", "no"
 
 
 async def overview(backend: Backend, _: Asked) -> answers.Overview:
@@ -377,3 +382,26 @@ def _read(registry: CollectorRegistry) -> tuple[dict[str, float], list[tuple[flo
                 bounds.append(-1 if bound == float("inf") else bound)
                 counts.append(int(sample.value))
     return sums, list(zip(bounds, counts, strict=True))
+
+
+def survival_of(
+    kinds: Collection[Kind], journals: int, *, in_bucket: bool
+) -> answers.Survival | None:
+    """Return what messages in segments of these kinds survive, or None if there are none."""
+    protection = protection_of(kinds, journals, in_bucket=in_bucket)
+    if protection is None:
+        return None
+    if protection is Protection.BUCKET:
+        disk, zone = YES, "if the bucket survives it"
+    elif protection is not Protection.JOURNALS:
+        disk = zone = "only once it is uploaded to the bucket" if in_bucket else NO
+    elif in_bucket:
+        disk, zone = "yes, if only one is lost", "yes, with journals in three zones"
+        if Kind.OBJECT in kinds:
+            zone = "if the bucket survives it, and the journals are in three zones"
+    else:
+        disk = zone = "only until it is moved to the store's directory"
+    modes = sorted({str(kind) for kind in kinds})
+    return answers.Survival(
+        modes=modes, process_dies=YES, power_fails=YES, disk_lost=disk, zone_lost=zone
+    )

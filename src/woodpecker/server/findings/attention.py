@@ -1,30 +1,81 @@
-"""Finds what needs an operator's attention, and which failures a message survives. Pure."""
+"""Finds what needs an operator's attention in the coordinator's state. Pure."""
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from woodpecker.log.rules.durability import Protection, protection_of
+from woodpecker.base.runtime.scheduler import Kind as WorkKind
+from woodpecker.base.text import first_few
+from woodpecker.log.rules.disk_space import PLANNED_SHARE, limits_fit
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.membership import NodeRecord, NodeState
-from woodpecker.server.console.answers import Need, Survival
-from woodpecker.server.findings.cost_notices import cost_notices
-from woodpecker.server.findings.disk_notices import disk_notices, slowed_text
 from woodpecker.server.findings.health_notices import health_notices
-from woodpecker.server.findings.overload_notices import overload_notices, slow_bucket_notices
-from woodpecker.server.findings.producer_notices import producer_notices
+from woodpecker.server.findings.need import Need
 from woodpecker.streaming.core.channels.modes import RESUME
+from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS, Pacing
+from woodpecker.streaming.core.cluster.disks import capacity_of, disks_of
+from woodpecker.streaming.core.cluster.held_producers import (
+    FEW_REQUESTS,
+    MANY_PARTITIONS,
+    SMALL_BATCHES,
+    HeldProducer,
+)
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
+from woodpecker.streaming.frames import DiskStatus, PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"
-YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
 MUCH_HELD_BYTES, NAMED_HOLDERS = 100_000_000, 5
+
+SIZES = "woodpecker channel list --sizes"
+MAKE_ROOM = "Lower a retention, delete a channel or enlarge the disk"
+
+SLOW_MANUAL = "woodpecker docs slow"
+# This is several times what a healthy bucket in the cloud takes for a full block.
+SLOW_PUT_MS = 500
+_NEW_CLIENTS = "new connections", "If that lasts, find the clients that keep reconnecting"
+_POLLING = "consumers' requests", "Raise their fetch.max.wait.ms or fetch.min.bytes"
+# For each kind of work: what to call it, and what clients can do about it.
+OVERLOAD_ADVICE: dict[str, tuple[str, str]] = {
+    WorkKind.CONNECT: _NEW_CLIENTS,
+    WorkKind.HANDSHAKE: _NEW_CLIENTS,
+    WorkKind.LOGIN: _NEW_CLIENTS,
+    WorkKind.METADATA: ("requests for metadata", "If that lasts, raise metadata.max.age.ms"),
+    WorkKind.HEARTBEAT: ("heartbeats", "Raise the consumers' heartbeat.interval.ms"),
+    WorkKind.GROUP: ("rebalances", "If that lasts, find the consumers that keep restarting"),
+    WorkKind.COMMIT: ("commits", "Let consumers commit less often"),
+    WorkKind.TRANSACTION: ("transactions", "Put more messages into each"),
+    WorkKind.PRODUCE: ("producers' batches", "Raise their linger.ms, so that batches get larger"),
+    WorkKind.FOLLOW: _POLLING,
+    WorkKind.EMPTY_ANSWER: _POLLING,
+    WorkKind.CATCH_UP: ("consumers that catch up", "Limit them with a quota"),
+    WorkKind.JOBS: ("the jobs of queues", "Raise the workers' prefetch"),
+    WorkKind.LARGE: ("large batches", "Let producers send smaller ones"),
+    WorkKind.BACKGROUND: ("archiving", "Limit the producers with a quota"),
+}
+
+# The cost is measured over a few seconds, so it varies around a limit that is kept.
+CLEARLY_ABOVE = 1.25
+COST_MANUAL = "woodpecker docs cost"
+
+NAMED_PRODUCERS = 5
+PRODUCER_MANUAL = "woodpecker docs from-kafka"
+PRODUCER_ADVICE = {
+    SMALL_BATCHES: "its batches are full at {kilobytes} kB, with {requests} in flight. "
+    "Raise batch.size to 1000000 (max_batch_size in aiokafka).",
+    FEW_REQUESTS: "it has only {requests} in flight. Raise "
+    "max.in.flight.requests.per.connection to 5. aiokafka, and librdkafka with idempotence, "
+    "keep only one batch of a partition in flight, so give them more partitions.",
+    MANY_PARTITIONS: "its partitions take turns, one in each of {requests} in flight. If it can "
+    "do without idempotence, set enable.idempotence=false and leave max.in.flight at its default. "
+    "Otherwise give each producer fewer partitions.",
+}
 
 
 def needs_of(
@@ -40,7 +91,7 @@ def needs_of(
     # A full disk stops, slows and delays its logs, and one finding covers all of that.
     served = [each for each in state.pchannels if is_served(each)]
     waiting = {each.pchannel: why_not(each) for each in state.pchannels if not is_served(each)}
-    of_disks, explained = disk_notices(served, waiting, PROBLEM, NOTICE)
+    of_disks, explained = _disk_notices(served, waiting)
     others = [each for each in state.pchannels if each.pchannel not in explained]
     found += _of_pchannels([each for each in others if not is_served(each)])
     found += _of_clocks(state.pchannels)
@@ -57,10 +108,10 @@ def needs_of(
     found += [
         Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
     ]
-    found += overload_notices(state, NOTICE)
-    found += slow_bucket_notices(state, NOTICE)
-    found += cost_notices(state, NOTICE)
-    found += producer_notices(state, NOTICE)
+    found += _overload_notices(state)
+    found += _slow_bucket_notices(state)
+    found += _cost_notices(state)
+    found += _producer_notices(state)
     kinds = {kind for part in parts for kind in part.kinds}
     risk = " In mode quorum, another failure may block writes."
     if kinds and Kind.QUORUM not in kinds:
@@ -194,7 +245,7 @@ def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
         if one.status and one.status.slowed_channels:
             yield Need(
                 level=NOTICE,
-                text=f"{slowed_text([one.status])}, because they write faster than {one.node} "
+                text=f"{_slowed_text([one.status])}, because they write faster than {one.node} "
                 "can archive. For more speed, add a member or a worker.",
                 command="woodpecker docs cluster",
             )
@@ -273,20 +324,181 @@ def _of_journal(record: NodeRecord, risk: str) -> Iterator[Need]:
         )
 
 
-def survival_of(kinds: Collection[Kind], journals: int, *, in_bucket: bool) -> Survival | None:
-    """Return what messages in segments of these kinds survive, or None if there are none."""
-    protection = protection_of(kinds, journals, in_bucket=in_bucket)
-    if protection is None:
-        return None
-    if protection is Protection.BUCKET:
-        disk, zone = YES, "if the bucket survives it"
-    elif protection is not Protection.JOURNALS:
-        disk = zone = "only once it is uploaded to the bucket" if in_bucket else NO
-    elif in_bucket:
-        disk, zone = "yes, if only one is lost", "yes, with journals in three zones"
-        if Kind.OBJECT in kinds:
-            zone = "if the bucket survives it, and the journals are in three zones"
+def _disk_notices(
+    served: Sequence[PchannelInfo], waiting: Mapping[str, str]
+) -> tuple[list[Need], set[str]]:
+    """Give one finding for each disk that is full, nearly full, or too small for its limits.
+
+    Args:
+        waiting: why each of the other logs is not served, by its name.
+
+    Returns: the findings, and the logs whose other symptoms they explain.
+    """
+    disks = {disk.directory: disk for disk in disks_of(served)}
+    # The logs in a bucket share the name "", and can be refused by full journals.
+    by_directory: dict[str, list[PchannelStatus]] = {}
+    for status in (one.status for one in served if one.status):
+        by_directory.setdefault(status.disk.directory if status.disk else "", []).append(status)
+    found, explained = list[Need](), set[str]()
+    for directory, logs in sorted(by_directory.items()):
+        refusing = [one for one in logs if one.reason]
+        slowed = [one for one in logs if one.slowed_channels and one.slowed_by_disk]
+        closed = [name for name, why in waiting.items() if _blames(why, directory)]
+        texts = []
+        if refusing:
+            texts.append(_refusal_text(refusing, directory))
+        elif slowed and not closed:
+            whose = "their" if len(slowed) > 1 else "its"
+            texts.append(
+                f"{_slowed_text(slowed)}, because {whose} disk is nearly full. {MAKE_ROOM}."
+            )
+        if closed:
+            why = "." if refusing else f": no room in {directory}. {MAKE_ROOM}."
+            texts.append(f"Channels on {first_few(closed)} are unavailable{why}")
+        if texts:
+            explained.update(
+                closed, (one.pchannel for one in (logs if directory else refusing + slowed))
+            )
+        if directory and (limits := _limits_text(disks[directory])):
+            texts.append(limits)
+        if texts:
+            level = PROBLEM if refusing or closed else NOTICE
+            found.append(Need(level=level, text=" ".join(texts), command=SIZES))
+    return found, explained
+
+
+def _slowed_text(logs: Sequence[PchannelStatus]) -> str:
+    """Begin a sentence about the producers that these logs slow, with the lowest of their rates."""
+    names = list(dict.fromkeys(name for one in logs for name in one.slowed_channels))
+    more = sum(one.slowed_count - len(one.slowed_channels) for one in logs)
+    who = ", ".join(map(repr, names)) + f" and {more} more" * (more > 0)
+    each = " for each channel" * (len(names) + more > 1)
+    rate_mb_s = min(one.slowed_bytes_s for one in logs) / 1e6
+    where = first_few([one.pchannel for one in logs])
+    return f"Producers of {who} are slowed to {rate_mb_s:.2f} MB/s{each} on {where}"
+
+
+def _blames(reason: str, directory: str) -> bool:
+    pattern = rf"no room (for .* )?in {re.escape(directory)}[/:]"
+    return bool(directory and re.search(pattern, reason))
+
+
+def _refusal_text(logs: Sequence[PchannelStatus], directory: str) -> str:
+    reason = logs[0].reason
+    # A segment's own error names a file, and none of the remedies for channels.
+    if _blames(reason, directory):
+        reason = f"no room in {directory}. {MAKE_ROOM}"
+    where, who = first_few([one.pchannel for one in logs]), "they" if len(logs) > 1 else "it"
+    return f"No message has been written to {where} since {who} refused a write: {reason}."
+
+
+def _limits_text(disk: DiskStatus) -> str:
+    if limits_fit(disk.limit_bytes, capacity_bytes := capacity_of(disk)):
+        return ""
+    return (
+        f"The channels' size limits add up to {disk.limit_bytes / 1e9:.2f} GB, but "
+        f"{disk.directory} has only {capacity_bytes / 1e9:.2f} GB, so writes may stop. Lower "
+        f"the limits to {PLANNED_SHARE:.0%} of that, or enlarge the disk. A limit counts for "
+        "each partition."
+    )
+
+
+def _overload_notices(state: ClusterState) -> list[Need]:
+    """Name each live process that has reported an overload, and what would help."""
+    notices = []
+    for node in state.nodes:
+        if node.is_alive and (full := node.overload) is not None:
+            # A newer member may know other kinds.
+            what, remedy = OVERLOAD_ADVICE.get(full.kind, ("other requests", "Send fewer of them"))
+            text = (
+                f"{node.node} is short of CPU time, so requests are queued for {full.wait_ms} ms. "
+                f"About {full.percent}% of its work is for {what}. {remedy}, or add workers or members."
+            )
+            notices.append(Need(level=NOTICE, text=text, command=SLOW_MANUAL))
+    return notices
+
+
+def _slow_bucket_notices(state: ClusterState) -> list[Need]:
+    """Return a notice if PUTs take long, unless a full process may be late to see their answers."""
+    put_ms = 0.0 if state.bill is None else state.bill.put_ms
+    if put_ms < SLOW_PUT_MS or any(node.is_alive and node.overload for node in state.nodes):
+        return []
+    text = (
+        f"Writes to the bucket are slow, so producers wait about {put_ms / 1000:.1f} s for each. "
+        "Check the bucket, and whether a member's network or core is full."
+    )
+    return [Need(level=NOTICE, text=text, command=SLOW_MANUAL)]
+
+
+def _cost_notices(state: ClusterState) -> Iterator[Need]:
+    """Explain why requests are slowed or cost more than the limit, and name options that differ."""
+    members: dict[Pacing, set[str]] = {}
+    for node in state.nodes:
+        if node.is_alive and node.pacing is not None:
+            members.setdefault(node.pacing, set()).add(member_of(node.node))
+    bill = state.bill
+    if bill is not None and bill.interval_ms:
+        text = (
+            f"The cluster has shrunk, so its busy logs write only every {bill.interval_ms} ms, "
+            f"which saves up to ${bill.saved:,.0f} a month. For the lowest latency, start the "
+            "members with --put-budget off."
+        )
+        yield Need(level=NOTICE, text=text, command=COST_MANUAL)
+    if len(members) > 1:
+        groups = "; ".join(
+            f"{', '.join(sorted(names))} with {_cost_options(pacing)}"
+            for pacing, names in members.items()
+        )
+        text = (
+            f"Members differ in the options that limit the cost: {groups}. Each applies only its "
+            "own, so restart them with the same --max-cost-per-month and --linger-ms."
+        )
+    elif bill is not None and bill.limit and bill.total > CLEARLY_ABOVE * bill.limit:
+        linger_ms = max((pacing.linger_ms for pacing in members), default=0)
+        text = f"The cost of requests is well above the limit of ${bill.limit:,} a month. "
+        if 0 < linger_ms < LONGEST_SPACING_MS and sum(bill.blocks) > bill.other:
+            text += (
+                f"No block waits longer than --linger-ms {linger_ms}: raise it, or leave it out."
+            )
+        else:
+            text += (
+                f"Blocks cost ${sum(bill.blocks):,.0f}, and wait at most {LONGEST_SPACING_MS // 1000} s "
+                f"or until they are full. Reads, sealing and heartbeats cost ${bill.other:,.0f}, "
+                "and are never slowed. If this lasts, raise --max-cost-per-month."
+            )
     else:
-        disk = zone = "only until it is moved to the store's directory"
-    modes = sorted({str(kind) for kind in kinds})
-    return Survival(modes=modes, process_dies=YES, power_fails=YES, disk_lost=disk, zone_lost=zone)
+        return
+    yield Need(level=NOTICE, text=text, command=COST_MANUAL)
+
+
+def _cost_options(pacing: Pacing) -> str:
+    values = {"--max-cost-per-month": pacing.max_cost_per_month, "--linger-ms": pacing.linger_ms}
+    return " ".join(f"{flag} {value}" for flag, value in values.items() if value) or "neither"
+
+
+def _producer_notices(state: ClusterState) -> list[Need]:
+    """Name a few Kafka producers that their own settings hold back, and the setting that helps.
+
+    Each gets one notice, however many members have reported it.
+    """
+    found: dict[tuple[str, str], HeldProducer] = {}
+    for node in state.nodes:
+        for one in node.held_producers:
+            # A newer member may know other causes.
+            if node.is_alive and one.cause in PRODUCER_ADVICE:
+                found.setdefault((one.client, one.host), one)
+    return [
+        Need(level=NOTICE, text=_producer_text(found[key]), command=PRODUCER_MANUAL)
+        for key in sorted(found)[:NAMED_PRODUCERS]
+    ]
+
+
+def _producer_text(one: HeldProducer) -> str:
+    requests = "1 request" if one.requests == 1 else f"{one.requests} requests"
+    advice = PRODUCER_ADVICE[one.cause].format(
+        kilobytes=round(one.batch_bytes / 1000), requests=requests
+    )
+    return (
+        f"Kafka producer {one.client!r} at {one.host} is held back by its own settings on topic "
+        f"{one.topic!r}: {advice}"
+    )

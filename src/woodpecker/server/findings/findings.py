@@ -9,9 +9,9 @@ from woodpecker.log.rules.durability import writable_journals
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.membership import NodeRecord as JournalRecord
 from woodpecker.log.rules.recovery_holds import RecoveryHold
-from woodpecker.server.console.answers import Need
 from woodpecker.server.findings.attention import NOTICE, PROBLEM, by_level, mode_needs, needs_of
 from woodpecker.server.findings.health_notices import silent_journals
+from woodpecker.server.findings.need import Need
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import unmatched
 from woodpecker.streaming.core.cluster.mixture import Part

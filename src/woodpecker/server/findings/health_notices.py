@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from woodpecker.log.rules.membership import NodeRecord, NodeState
-from woodpecker.server.console.answers import Need
+from woodpecker.server.findings.need import Need
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.requests import ClusterState
 

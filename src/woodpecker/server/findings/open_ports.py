@@ -14,8 +14,8 @@ from woodpecker.base.security.credentials import Access, parse_address
 from woodpecker.base.security.tls import NEEDS_CERTIFICATE, client_context, why_refused
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
-from woodpecker.server.console.answers import Need
 from woodpecker.server.findings.attention import PROBLEM, open_to_all
+from woodpecker.server.findings.need import Need
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
 from woodpecker.streaming.metadata.store import StreamRecords

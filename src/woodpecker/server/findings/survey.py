@@ -12,8 +12,8 @@ from woodpecker.base.runtime.waves import both
 from woodpecker.base.security.credentials import Access
 from woodpecker.errors import WoodpeckerError
 from woodpecker.log.client import Client
-from woodpecker.server.console.answers import Need
 from woodpecker.server.findings.findings import Survey
+from woodpecker.server.findings.need import Need
 from woodpecker.server.findings.open_ports import open_ports
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.unmatched import published_prefixes

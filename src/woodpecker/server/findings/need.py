@@ -1,0 +1,13 @@
+"""One finding. The console's API returns it as it is, so fields are never renamed or removed."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Need(msgspec.Struct, kw_only=True):
+    """A problem or a notice for the operator. ``command`` fixes it or shows details."""
+
+    level: str  # problem, notice
+    text: str
+    command: str
