@@ -60,10 +60,15 @@ from woodpecker.streaming.core.tables.archive import (
 )
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.broadcasts import BroadcastTable
-from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
-from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
-from woodpecker.streaming.core.tables.groups import GroupTable
-from woodpecker.streaming.core.tables.growths import GrowthTable
+from woodpecker.streaming.core.tables.channels import (
+    ChannelTable,
+    GrowthTable,
+    OffsetTable,
+    SizeTable,
+    StartTable,
+    Vchannel,
+)
+from woodpecker.streaming.core.tables.groups import ConsumerGroupTable, GroupTable, ShareGroupTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
 from woodpecker.streaming.core.tables.mirrors import (
     LastCopy,
@@ -72,7 +77,6 @@ from woodpecker.streaming.core.tables.mirrors import (
     PromotedCopyTable,
     PromotionTable,
 )
-from woodpecker.streaming.core.tables.offsets import OffsetTable
 from woodpecker.streaming.core.tables.participants import (
     AbortedTxnTable,
     ClosedTxn,
@@ -82,9 +86,6 @@ from woodpecker.streaming.core.tables.participants import (
 )
 from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, TxnOutcome
 from woodpecker.streaming.core.tables.queues import QueueTable
-from woodpecker.streaming.core.tables.share_groups import ShareGroupTable
-from woodpecker.streaming.core.tables.sizes import SizeTable
-from woodpecker.streaming.core.tables.starts import StartTable
 from woodpecker.streaming.core.tables.subscriptions import SubscriptionTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn

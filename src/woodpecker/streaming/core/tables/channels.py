@@ -1,4 +1,4 @@
-"""The channels of a log."""
+"""The channels of a log, and the offsets, start, size and cuts of each."""
 
 from __future__ import annotations
 
@@ -7,11 +7,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from heapq import nsmallest
 
+from msgspec import structs
+
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import possible_topic
-from woodpecker.streaming.core.batch_meta import BatchMeta, Create
+from woodpecker.streaming.core.archive.kept import Marks, left
+from woodpecker.streaming.core.batch_meta import BatchMeta, Create, Cut, ExactCut
 from woodpecker.streaming.core.features import BOUNDED_DELETIONS
+from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.tables.base import VcidTable
+from woodpecker.streaming.core.values import GrowthCut
 
 # This is part of the format. With a higher number, a full table would no longer seem full.
 MOST_DELETED = 10_000
@@ -119,3 +124,57 @@ class ChannelTable(VcidTable[Vchannel]):
         """Remove a channel that continues in another log, and so does not count as deleted."""
         self._sorted = self._by_topic = None
         return self.pop(key)
+
+
+class OffsetTable(VcidTable[Offsets]):
+    """Holds the next offset of each channel by vcid. It is empty until counting begins.
+
+    These are Kafka's offsets, and ``core/offsets.py`` explains how they are counted.
+    """
+
+    def cut(self, vcid: int, start: int) -> None:
+        """Remove the offsets below ``start``."""
+        if vcid in self and start > self[vcid].start:
+            self[vcid] = structs.replace(self[vcid], start=start)
+
+
+class StartTable(VcidTable[tuple[int, int]]):
+    """Holds by vcid the seq and index after the last removed message, if a record has named them.
+
+    ``core/read/start.py`` has the rules.
+    """
+
+    def apply(self, vcid: int, cut: Cut, seq: int, offset: int) -> None:
+        """Apply a record to a channel that began at ``seq`` and ``offset`` before it."""
+        if isinstance(cut, ExactCut):
+            if vcid in self or (cut.before >= seq and cut.offset >= offset):
+                self[vcid] = max(self.get(vcid, cut.removed_end), cut.removed_end)
+        elif cut.before > seq or cut.offset > offset:
+            self.pop(vcid, None)
+
+
+class SizeTable(VcidTable[Marks]):
+    """Holds by vcid what was written since offsets are counted and may still be stored.
+
+    Storage quotas need these sizes. ``core/archive/kept.py`` has the arithmetic.
+    """
+
+    def trim(self, vcid: int, before: int) -> None:
+        """Subtract the bytes below the seq ``before``."""
+        if vcid in self:
+            self[vcid] = left(self[vcid], before)
+
+
+class GrowthTable(VcidTable[tuple[GrowthCut, ...]]):
+    """Holds by vcid where added partitions have cut a channel, as ``core/channels/growth.py`` rules.
+
+    Each cut has a higher number, so a row has fewer cuts than a topic has partitions.
+    """
+
+    def of(self, vcid: int) -> tuple[GrowthCut, ...]:
+        """Return the cuts of a channel, oldest first."""
+        return self.get(vcid, ())
+
+    def add(self, vcid: int, cut: GrowthCut) -> None:
+        """Add a cut at the end of a channel."""
+        self[vcid] = (*self.of(vcid), cut)
