@@ -94,6 +94,10 @@ class GroupMember:
             group_id=self.group, generation_id=self.generation, member_id=self.id
         )
 
+    def leave_request(self):
+        members = [groups_api.LeavingMember(member_id=self.id)]
+        return groups_api.LeaveGroupRequest(group_id=self.group, members=members)
+
     def commit_request(self, offset):
         return commit_request(offset, self.id, self.generation, self.group)
 

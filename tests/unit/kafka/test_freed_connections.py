@@ -76,15 +76,32 @@ async def test_commits_before_a_rebalance_count_and_those_after_it_do_not():
     async with a_distant_service() as service:
         await service.connect().create("t")
         member = await GroupMember(service).join()
-        leave = groups_api.LeaveGroupRequest(
-            group_id="g", members=[groups_api.LeavingMember(member_id=member.id)]
-        )
         late = [member.commit_request(offset) for offset in range(2, 30)]
-        requests = [member.commit_request(1), leave, *late]
+        requests = [member.commit_request(1), member.leave_request(), *late]
         (first, _, *refused), trips = await timed(pipelined(member.wire, requests))
         assert errors_of([first]) == [Error.NONE]
         assert set(errors_of(refused)) == {Error.UNKNOWN_MEMBER_ID}
         assert trips < 5
+        assert await committed(service) == 1
+
+
+@on_virtual_time
+async def test_a_commit_is_refused_if_its_member_is_removed_while_it_waits():
+    async with a_distant_service() as service:
+        await service.connect().create("t")
+        member, other = await asyncio.gather(*(GroupMember(service).join() for _ in range(2)))
+        await member.wire.ask(member.commit_request(1))
+        # While the group stores that the other has left, the removal and then the commit wait.
+        service.site.disk.is_held = True
+        asking = []
+        for request in (other.leave_request(), member.leave_request(), member.commit_request(2)):
+            asking.append(asyncio.ensure_future(service.connect().ask(request)))
+            await asyncio.sleep(1)
+        running = service.context.coordinator.find("g")
+        assert running.may_commit(member.id, "", member.generation) == Error.NONE
+        service.site.disk.let_go()
+        *_, response = await asyncio.gather(*asking)
+        assert errors_of([response]) == [Error.UNKNOWN_MEMBER_ID]
         assert await committed(service) == 1
 
 
