@@ -35,6 +35,7 @@ HOME = "0f" * 16
 NUMBER = 12
 FIRST = 1000
 FILE_BYTES = 64 * UNIT_BYTES
+SECTOR_BYTES = 512
 SEED = seed_of(HOME, NUMBER)
 
 
@@ -203,9 +204,9 @@ def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
     whole = [record for record in built.records if record[2] < first]
     for _ in range(40):
         data = bytearray(built.data)
-        lost = [at for at in range(first, last, 512) if rng.random() < 0.5]
+        lost = [at for at in range(first, last, SECTOR_BYTES) if rng.random() < 0.5]
         for at in lost:
-            data[at : at + 512] = bytes(512)
+            data[at : at + SECTOR_BYTES] = bytes(SECTOR_BYTES)
         found, ending = read(data)
         got = [(f.header.number, f.header.kind, f.offset, bytes(f.payload)) for f in found]
         assert got[: len(whole)] == whole
@@ -213,11 +214,41 @@ def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
         assert all(f.is_sound for f in found)
         is_gone = not any(data[first:last])
         is_whole = got == built.records
-        # If a lost sector begins between records of the last unit, it looks like the padding.
+        # Zeros from the end of a record to the end of the last unit look like the padding.
         cut = last if is_whole else built.records[len(got)][2]
-        looks_shorter = cut > last - UNIT_BYTES and (is_whole or cut in lost)
+        looks_shorter = cut > last - UNIT_BYTES and not any(data[cut:last])
         assert bool(ending.scars) == (not is_gone and not looks_shorter)
         assert ending.next_record == FIRST + len(got)
+
+
+def one_group(*offsets: int) -> bytearray:
+    """Return a file with one group, whose records take a sector each and begin at these offsets."""
+    view, payload = memoryview(bytearray(FILE_BYTES)), b"n" * (SECTOR_BYTES - RECORD_BYTES)
+    for number, at in enumerate(offsets, FIRST):
+        put_record(
+            view, at, SEED, Kind.NAME, number, len(payload), log_id=bytes(16),
+            digest=item_digest(payload), segment_id=0, epoch=0, era=2,
+        )  # fmt: skip
+        view[at + RECORD_BYTES : at + SECTOR_BYTES] = payload
+    begin_group(view, UNIT_BYTES, SEED, offsets[-1] // UNIT_BYTES)
+    return bytearray(view)
+
+
+@pytest.mark.parametrize(("is_last", "kept"), [(True, [FIRST]), (False, [FIRST, FIRST + 2])])
+def test_a_zeroed_sector_before_other_records_is_not_taken_for_padding(is_last, kept):
+    first, second, third = range(UNIT_BYTES, UNIT_BYTES + 3 * SECTOR_BYTES, SECTOR_BYTES)
+    data = one_group(first, second, third)
+    data[second:third] = bytes(SECTOR_BYTES)
+    found, ending = read(data, is_last=is_last)
+    assert ending.scars == (second,)
+    assert [record.header.number for record in found] == kept
+
+
+def test_damaged_padding_between_consecutive_records_costs_neither():
+    data = one_group(UNIT_BYTES, 2 * UNIT_BYTES)
+    data[2 * UNIT_BYTES - 1] = 1
+    found, ending = read(data)
+    assert ([record.header.number for record in found], ending.scars) == ([FIRST, FIRST + 1], ())
 
 
 @pytest.mark.parametrize("seed", seeds(12, fast=3))

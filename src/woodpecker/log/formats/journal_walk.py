@@ -198,8 +198,22 @@ class _Walk:
             yield found
             is_first = False
             self._next = header.number + 1
-            at = _after(view, at + aligned(header.size_bytes))
+            at = self._after_padding(view, at + aligned(header.size_bytes))
         return False
+
+    def _after_padding(self, view: memoryview, at: int) -> int:
+        """Return where the group's next record begins, if the last one has ended at ``at``.
+
+        A lost sector begins with zeros too. So the rest of a unit is padding only if all of it is
+        zero, or if the next unit shows that no record is missing.
+        """
+        end = padded(at)
+        if at == end or any(view[at : at + len(RECORD_MAGIC)]):
+            return at
+        if is_zero(view[at:end]):
+            return end
+        following = parse_record(view, self._seed, end) if end < len(view) else None
+        return end if following is not None and following.number == self._next else at
 
     def _belongs(self, header: RecordHeader, room: int, *, is_first: bool) -> bool:
         return (
@@ -226,13 +240,6 @@ class _Walk:
             at += 1
         self._next = None
         return len(view)
-
-
-def _after(view: memoryview, at: int) -> int:
-    """Where the next record of the group begins: zeros up to the end of the unit are passed over."""
-    if at % UNIT_BYTES and not any(view[at : at + 4]):
-        return padded(at)
-    return at
 
 
 def _look(header: RecordHeader, view: memoryview, at: int, offset: int) -> Found:
