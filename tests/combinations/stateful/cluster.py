@@ -228,9 +228,6 @@ class Cluster:
         for machine in self._chosen(member):
             machine.should_end.set()
             await machine.task
-        if member is None and len(self._members) > 1:
-            # The last member may leave a log that it has only just taken over without closing it.
-            await asyncio.sleep(TICK_STEP_S)
 
     def ailing(self, name, ailment):
         """Return a context in which one member has trouble with the store."""

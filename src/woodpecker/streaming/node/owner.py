@@ -558,7 +558,7 @@ class PchannelOwner:
             await cancel_and_wait(self._cleanup)
         if upkeep is not None:
             await upkeep.stop()
-        if graceful and leader is not None and upkeep is not None:
+        if graceful and leader is not None:
             await self._within_patience(self._leave(leader, upkeep))
         if writer is not None:
             await self._within_patience(writer.close())
@@ -573,9 +573,11 @@ class PchannelOwner:
         self._splitting = self._cleanup = None
         self._progress = ReplayProgress()
 
-    async def _leave(self, leader: PchannelLeader, upkeep: Upkeep) -> None:
+    async def _leave(self, leader: PchannelLeader, upkeep: Upkeep | None) -> None:
         """Write the close record, then save a checkpoint and close the writer concurrently."""
         await leader.record_close()
+        if upkeep is None:
+            return  # it has never served
         await asyncio.gather(
             upkeep.write_checkpoint(), leader.writer.close(), return_exceptions=True
         )

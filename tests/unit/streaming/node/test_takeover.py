@@ -123,6 +123,24 @@ async def test_a_release_answers_all_writes_a_close_record_and_a_checkpoint() ->
 
 
 @on_virtual_time
+async def test_a_release_during_a_take_over_leaves_the_ticks_no_lead() -> None:
+    async with one_node() as (cluster, old):
+        await cluster.release(old)
+        await until(lambda: old.state == "closed")
+        leaving = await cluster.node("n2")
+        leaving.site.disk.is_held = True
+        await cluster.order(leaving)
+        await until(lambda: leaving.node.owners[P].leader is not None)
+        assert leaving.state == "replaying", "its term record is still in flight"
+        releasing = asyncio.create_task(leaving.node.release_all())
+        await asyncio.sleep(0.1)
+        leaving.site.disk.let_go()
+        await releasing
+        leader = await cluster.assign(await cluster.node("n3"))
+        assert leader.sequencer.fold.last_tick - cluster.runtime.now_us() < 1_000
+
+
+@on_virtual_time
 async def test_a_writer_that_ends_by_itself_is_opened_again_under_the_same_term() -> None:
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member, "billing")

@@ -225,7 +225,8 @@ def _ordered(owner: OwnerState, term: int, *, is_wanted: bool) -> tuple[OwnerSta
         return _begin(owner) if is_wanted else (owner, None)
     if owner.state is State.CLOSING:
         return owner, None
-    graceful = owner.state is State.SERVING
+    # A term record without a close record would put the next leader's ticks ahead, as a crash does.
+    graceful = owner.state in (State.REPLAYING, State.SERVING)
     return replace(owner, state=State.CLOSING, reason=""), Stop(graceful=graceful)
 
 
