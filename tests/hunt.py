@@ -1,7 +1,7 @@
 """Looks for new bugs for a given time, which is what ``make hunt`` does.
 
 One process runs the slow tests that have waited longest. Beside it, the randomized tests and then
-the simulators run with fresh seeds. Whatever has begun when the time is up may finish.
+the simulators run in rounds, each with fresh seeds. Whatever has begun when the time is up may finish.
 
 This module is also the plugin behind ``pytest --hunt SECONDS``. It remembers in ``.cache/hunt``
 when each test last passed, so a failed test is among the first in the next hunt.
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import itertools
 import os
 import random
 import subprocess
@@ -25,6 +26,9 @@ from tests.seeds import ROOT, VARIABLE, first_seed
 
 STATE = ".cache/hunt"
 KINDS = ("any", "stream", "kafka", "queue")
+ROUND_S = 1_200  # a longer hunt has several rounds
+SHORTEST_ROUND_S = 30  # in less time, the programs of a round would hardly get to start
+SEEDS_PER_ROUND = 1_000_000
 
 
 class Hunt:
@@ -72,16 +76,39 @@ def pytest_configure(config):
         config.pluginmanager.register(Hunt(config.rootpath, config.option.hunt))
 
 
-def failures_of(commands):
+def failures_of(seed, commands):
     """Run the named commands in turn, and return the names of those that failed."""
-    failed = []
+    failed, env = [], os.environ | {VARIABLE: str(seed)}
     for name, words in commands.items():
         with (log := ROOT / STATE / f"{name}.log").open("w") as file:
-            code = subprocess.call([sys.executable, "-um", *words], stdout=file, stderr=file)
+            code = subprocess.call(
+                [sys.executable, "-um", *words], stdout=file, stderr=file, env=env
+            )
         lines = log.read_text().splitlines()
         print("\n".join([f"== {name}", *(lines if code else lines[-2:])]), flush=True)
         failed += [name] * bool(code)
     return failed
+
+
+def hunting_command(seed, seconds):
+    return ["pytest", "-q", "--timeout=600", f"--hypothesis-seed={seed}", f"--hunt={seconds}"]
+
+
+def seeded_rounds(seed, seconds, clock=time.monotonic):
+    """Yield the first seed and the commands of each round, until the time is up."""
+    end_s = clock() + seconds
+    for number in itertools.count(1):
+        round_s = int(min(end_s - clock(), ROUND_S))
+        if round_s < SHORTEST_ROUND_S:
+            return
+        tests = [*hunting_command(seed, round_s // 3), "-m", "new_seeds or hypothesis"]
+        commands = {f"seeded-{number}": tests}
+        each_s = round_s * 2 // 3 // len(KINDS)
+        limits = [f"--first={seed}", f"--seeds={SEEDS_PER_ROUND}", f"--seconds={each_s}"]
+        for kind in KINDS:
+            commands[f"sim-{kind}-{number}"] = ["tests.kit.sim", "run", f"--kind={kind}", *limits]
+        yield seed, commands
+        seed += SEEDS_PER_ROUND
 
 
 def main():
@@ -89,18 +116,17 @@ def main():
     parser.add_argument("minutes", type=int)
     if (seconds := 60 * parser.parse_args().minutes) <= 0:
         parser.error("hunt for at least one minute")
-    seed = os.environ.setdefault(VARIABLE, str(random.randrange(1 << 32)))
+    seed = first_seed() if os.environ.get(VARIABLE) else random.randrange(1 << 32)
     (ROOT / STATE).mkdir(parents=True, exist_ok=True)
     print(f"Hunting with {VARIABLE}={seed}. The whole output is in {STATE}.", flush=True)
 
-    tests = ["pytest", "-q", "--timeout=600", f"--hypothesis-seed={seed}"]
-    slow = {"slow": [*tests, f"--hunt={seconds}", "--tier=slow", "-m", "not alone"]}
-    seeded = {"seeded": [*tests, f"--hunt={seconds // 3}", "-m", "new_seeds or hypothesis"]}
-    limits = [f"--first={seed}", "--seeds=1000000", f"--seconds={seconds * 2 // 3 // len(KINDS)}"]
-    for kind in KINDS:
-        seeded[f"sim-{kind}"] = ["tests.kit.sim", "run", f"--kind={kind}", *limits]
+    slow = {"slow": [*hunting_command(seed, seconds), "--tier=slow", "-m", "not alone"]}
+    failed = []
     with ThreadPoolExecutor() as pool:
-        failed = [name for names in pool.map(failures_of, [slow, seeded]) for name in names]
+        slow_failures = pool.submit(failures_of, seed, slow)
+        for round_seed, commands in seeded_rounds(seed, seconds):
+            failed += failures_of(round_seed, commands)
+        failed += slow_failures.result()
     print(f"These parts failed: {', '.join(failed)}." if failed else "The hunt found nothing.")
     return bool(failed)
 

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from tests.hunt import ROUND_S, SEEDS_PER_ROUND, seeded_rounds
 from tests.seeds import ROOT
 
 pytestmark = pytest.mark.integration
@@ -33,3 +34,13 @@ def test_every_test_gets_its_turn_and_a_failed_one_comes_first(tmp_path):
     assert sorted(order) == ["a", "b", "c"]
     assert list(hunt(600, failing=order[-1])) == order
     assert hunt(0) == order[-1]
+
+
+@pytest.mark.parametrize(("takes_s", "rounds"), [(ROUND_S, 3), (ROUND_S // 4, 12)])
+def test_rounds_with_new_seeds_fill_the_whole_time(takes_s, rounds):
+    firsts = []
+    for seed, commands in seeded_rounds(7, 3 * ROUND_S, clock=lambda: len(firsts) * takes_s):
+        firsts.append(seed)
+        for words in commands.values():
+            assert {f"--first={seed}", f"--hypothesis-seed={seed}"} & set(words)
+    assert firsts == [7 + number * SEEDS_PER_ROUND for number in range(rounds)]
