@@ -1,4 +1,4 @@
-"""Handles DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
+"""Handles DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from woodpecker.kafka.api.described_settings import (
     described,
     described_topic,
 )
-from woodpecker.kafka.api.share_configs import check_changes, configure_group, group_settings
+from woodpecker.kafka.api.group_access import GroupAccess, check_queues
+from woodpecker.kafka.api.login import check, note, refusal
+from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.api.topics import (
     TOPICS_AT_ONCE,
     permitted_topic,
@@ -21,8 +23,16 @@ from woodpecker.kafka.api.topics import (
 )
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups import share_settings
+from woodpecker.kafka.groups.share import as_consumers
+from woodpecker.kafka.groups.share_settings import OF_QUEUES
+from woodpecker.kafka.topics import topic_settings
 from woodpecker.kafka.topics.replicas import check_copies, own_mode
-from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC, SETTINGS, Type, check
+from woodpecker.kafka.topics.topic_settings import MIN_IN_SYNC, SETTINGS, Type
+from woodpecker.kafka.wire.cluster_api import (
+    ConfigResource,
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+)
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
@@ -44,6 +54,7 @@ from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
+TYPES = frozenset({TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP})
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
 
 _UNSUPPORTED = {
@@ -83,7 +94,7 @@ async def _settings(
     elif asked.resource_type == BROKER:
         shown = await broker_settings(context, asked.resource_name)
     elif asked.resource_type == GROUP:
-        given = await group_settings(context, asked.resource_name, Action.SEE_GROUP_SETTINGS)
+        given = await _group_settings(context, asked.resource_name, Action.SEE_GROUP_SETTINGS)
         shown = described(
             share_settings.with_defaults(context.settings.share_defaults), given, OF_GROUP
         )
@@ -146,14 +157,14 @@ async def _configure(
 ) -> None:
     name = resource.resource_name
     if resource.resource_type == GROUP:
-        stored = await group_settings(context, name, Action.CONFIGURE_GROUP)
+        stored = await _group_settings(context, name, Action.CONFIGURE_GROUP)
         changes = _changes(resource, stored)
         broker = context.settings
         locks_ms = range(broker.lock_min_ms, broker.lock_max_ms + 1)
         share_settings.check(changes, stored, broker.share_defaults, locks_ms)
-        await check_changes(context, name, changes)
+        await _check_group_changes(context, name, changes)
         if not validate_only:
-            await configure_group(context, name, changes)
+            await _configure_group(context, name, changes)
         return
     if resource.resource_type == BROKER:
         changes = _changes(resource, {LOG_RETENTION: ""})
@@ -163,7 +174,7 @@ async def _configure(
         raise _unsupported(context, resource.resource_type)
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
-    check(changes, topic.settings)
+    topic_settings.check(changes, topic.settings)
     # Tools send the stored values back unchanged.
     if changes.get(MIN_IN_SYNC) != topic.settings.get(MIN_IN_SYNC):
         check_copies(context.has_one_disk, own_mode(topic), min_in_sync=changes.get(MIN_IN_SYNC))
@@ -203,3 +214,60 @@ def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:
 
 def _items(value: str) -> list[str]:
     return [item for part in value.split(",") if (item := part.strip().lower())]
+
+
+async def _group_settings(context: RequestContext, name: str, action: Action) -> dict[str, str]:
+    """Return the settings that a group was given, if the client may read all its topics.
+
+    Raises:
+        KafkaRefusal: GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION or LEADER_NOT_AVAILABLE.
+    """
+    queues = await queues_for(context, name, action)
+    found, access = await queues.configure(name, {}), GroupAccess(context)
+    await access.load()
+    if not access.reads_all(*as_consumers({}, found.vcids)):
+        text = "the group reads topics that this user may not read"
+        note(context, "use group", name, refused=text)
+        raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
+    return dict(found.settings)
+
+
+async def _check_group_changes(
+    context: RequestContext, name: str, changes: Mapping[str, str | None]
+) -> None:
+    """Raise KafkaRefusal unless the client may alter the queues that these changes can reach.
+
+    A group also applies its settings to the queue of its name in any topic that it reads later.
+    """
+    if changes.keys() & OF_QUEUES and refusal(context, Action.ALTER_SUBSCRIPTION, name):
+        topics = [topic.name for topic in await context.topics.list()]
+        check_queues(context, Action.ALTER_SUBSCRIPTION, name, topics)
+
+
+async def _configure_group(
+    context: RequestContext, name: str, changes: Mapping[str, str | None]
+) -> None:
+    """Store valid changes after ``_group_settings``, and apply them to the group's queues."""
+    await (await queues_for(context, name, Action.CONFIGURE_GROUP)).configure(name, changes)
+    note(context, "change group", name)
+
+
+async def list_resources(
+    context: RequestContext, request: ListConfigResourcesRequest
+) -> ListConfigResourcesResponse:
+    """List the brokers and the topics that the client may see."""
+    # Version 0 asks only for subscriptions to client metrics, of which there are none.
+    if context.session.version == 0:
+        return ListConfigResourcesResponse()
+    types = set(request.resource_types) or TYPES
+    try:
+        check(context, Action.SEE_CLUSTER_SETTINGS)
+        if not types <= TYPES:
+            return ListConfigResourcesResponse(error_code=Error.UNSUPPORTED_VERSION)
+        brokers = await context.brokers.all(context.session.listener) if BROKER in types else ()
+        topics = await context.topics.list() if TOPIC in types else ()
+    except KafkaRefusal as refused:
+        return ListConfigResourcesResponse(error_code=refused.reason)
+    found = [ConfigResource(resource_name=str(one.number), resource_type=BROKER) for one in brokers]
+    found += [ConfigResource(resource_name=one.name, resource_type=TOPIC) for one in topics]
+    return ListConfigResourcesResponse(config_resources=found)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -12,7 +13,6 @@ from woodpecker.base.runtime.waves import in_waves
 from woodpecker.base.text import counted
 from woodpecker.kafka.api.broker_configs import default_retention
 from woodpecker.kafka.api.described_settings import described_topic
-from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
 from woodpecker.kafka.api.operations import cluster_operations, topic_operations
@@ -56,9 +56,11 @@ from woodpecker.kafka.wire.topics_api import (
     TopicToDelete,
 )
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.quotas import channels_problem, limited
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import POLICY
+from woodpecker.streaming.core.records import MOST_PARTITIONS
 
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
@@ -295,6 +297,41 @@ def _partitions(topic: Topic, placement: Placement, in_sync: int) -> list[Metada
 
 
 # ------------------------------------------------------------------------------- administration
+
+
+class DryRun:
+    """Checks the limits on partitions for a request with ``validate_only``, which changes nothing.
+
+    It counts the request's topics as if those that passed had been created or grown.
+    """
+
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
+        self._turn = asyncio.Lock()
+        self._counts: dict[str, dict[str, int]] = {}  # partitions by quota and channel
+
+    async def admit(self, name: str, partitions: int) -> None:
+        """Check that the topic may have this many partitions in all. Raises: KafkaRefusal."""
+        rules = self._context.authorizer.rules
+        limits = [] if rules is None else list(limited(rules, name))
+        async with self._turn:
+            for names, most in limits:
+                counts = await self._counts_under(names)
+                if sum(counts.values()) - counts.get(name, 0) + partitions > most:
+                    raise KafkaRefusal(
+                        Error.POLICY_VIOLATION, channels_problem(names, most).message
+                    )
+            if partitions > MOST_PARTITIONS:
+                text = f"{partitions} partitions: give 1 to {MOST_PARTITIONS}"
+                raise KafkaRefusal(Error.INVALID_REQUEST, text)
+            for names, _ in limits:
+                self._counts[names][name] = partitions
+
+    async def _counts_under(self, names: str) -> dict[str, int]:
+        # An exact name covers only the topic itself, so it needs no listing.
+        if names.endswith("*") and names not in self._counts:
+            self._counts[names] = dict(await self._context.topics.partition_counts(names[:-1]))
+        return self._counts.setdefault(names, {})
 
 
 async def create_topics(
