@@ -46,7 +46,7 @@ class Story:
 
     def __init__(self, seed, **setup):
         self.rng = random.Random(seed)
-        self.cluster = Cluster(Setup(seed=seed, eager_archive=True, **setup), "old")
+        self.cluster = Cluster(Setup(seed=seed, **{"eager_archive": True} | setup), "old")
         self.town, self.client = self.cluster.town, None
         self.topics, self.moments, self.coverage = {}, [], Counter()
         self._numbers = itertools.count()
@@ -181,12 +181,26 @@ class Story:
         async with self.cluster.store() as store:
             return bool((await plan_repair(store.environment)).findings.changes)
 
+    async def maintain(self):
+        """Let each member seal and drop its logs' segments, and return what has failed.
+
+        A real member does that in the background, with the client that its leaders use too.
+        """
+        errors = []
+        for machine, leader in self.town.leaders():
+            work = leader.context.client.run_background(leader.log.name)
+            errors += (await machine.process.start(work, "maintenance")).errors.values()
+        return errors
+
+    async def has_stopped(self):
+        return await self.put_back(snapshot_of(self.town), kill=False)
+
     async def check_unless_it_stops(self):
         """Check the topics. A read may notice old metadata, but must then stop the service."""
         try:
             await asyncio.wait_for(self.check(), NOTICED_S)
         except (TimeoutError, wp.Corrupt):
-            assert await self.put_back(snapshot_of(self.town), kill=False), "a read hangs"
+            assert await self.has_stopped(), "a read hangs"
 
     async def check(self):
         channels = set(await self.client.list_channels())
@@ -237,12 +251,14 @@ async def random_story(story):
         await story.wait()
         await story.cluster.kill()
         has_stopped = await story.put_back(snapshot_of(story.town))
+    is_told = has_stopped
     if not has_stopped and await story.needs_repair():
-        # A manifest that lacks only a seal or a drop is noticed by the job that repeats it.
+        # A manifest that lacks only a seal or a drop is put right or noticed by the job that repeats it.
         await story.check_unless_it_stops()
-        await story.wait()
-        has_stopped = True
-    if has_stopped:
+        is_advised = any("woodpecker repair" in str(error) for error in await story.maintain())
+        is_told = is_advised or await story.has_stopped()
+        assert is_told or not await story.needs_repair(), "nobody is told to repair"
+    if is_told:
         findings = await story.repair(interrupted_after_s=rng.choice((0, rng.uniform(0, 0.5))))
         changes = findings.changes
     await asyncio.gather(*writes)

@@ -32,6 +32,8 @@ from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
 from woodpecker.testing.sim.objects import SimObjectStore
 from woodpecker.tools.repair import service
 
+MANIFEST = keys.manifest("stream.p0")
+
 
 @pytest.mark.parametrize("seed", seeds(2, slow=2))
 def test_the_metadata_of_a_random_moment_loses_nothing(seed):
@@ -65,6 +67,62 @@ def test_a_leader_that_finds_an_old_manifest_in_a_proof_stops_the_service():
         await story.check()
 
     tell(scenario)
+
+
+async def lose_a_seal(story):
+    await story.create("a")
+    # With so many small blocks, the seal rewrites the segment and deletes them.
+    for _ in range(40):
+        await story.send("a")
+    await story.restart()
+    old = snapshot_of(story.town)[MANIFEST]
+    assert not await story.maintain()
+    await restart_with(story, old)
+
+
+async def lose_a_drop(story):
+    await story.create("a")
+    await story.wait()
+    assert not await story.maintain()
+    versions = [moment[MANIFEST] for moment in story.moments if MANIFEST in moment]
+    await restart_with(story, [old for old in versions if b'"first_segment":0' in old.value][-1])
+
+
+async def restart_with(story, manifest):
+    assert not await story.put_back(snapshot_of(story.town) | {MANIFEST: manifest})
+    assert await story.needs_repair()
+
+
+@pytest.mark.parametrize("lose", [lose_a_seal, lose_a_drop])
+def test_a_manifest_that_lacks_only_a_seal_or_a_drop_catches_up(lose):
+    async def scenario(story):
+        await lose(story)
+        assert not await story.maintain()
+        assert not await story.needs_repair()
+        await story.check()
+
+    tell(scenario, eager_archive=lose is lose_a_drop)
+
+
+def test_a_drop_that_cannot_be_repeated_tells_the_operator_to_repair():
+    async def scenario(story):
+        await story.create("a")
+        await story.restart()
+        while b'"trim_point":0' in snapshot_of(story.town)[MANIFEST].value:
+            await asyncio.sleep(1)
+        # These messages keep the next segment, so a drop has to read the end of the trimmed one.
+        await story.send("a")
+        old = snapshot_of(story.town)[MANIFEST]
+        assert not await story.maintain()
+        await restart_with(story, old)
+        (error,) = await story.maintain()
+        assert "woodpecker repair" in str(error)
+        await story.check()
+        await story.repair()
+        assert not await story.maintain()
+        await story.check()
+
+    tell(scenario, eager_archive=False)
 
 
 def without_homes(story):
