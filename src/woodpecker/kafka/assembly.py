@@ -54,7 +54,7 @@ def start_backend(
         session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,
         topics=topics,
-        administration=ClusterAdministration(node, topics),
+        admin=ClusterAdministration(node, topics),
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
         queues=ShareQueues(env, groups, partitions, settings),

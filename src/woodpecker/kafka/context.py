@@ -28,7 +28,7 @@ from woodpecker.kafka.group_coordinator.topic_matching import TopicMatcher
 from woodpecker.kafka.topics.encoded_topics import EncodedTopics
 from woodpecker.kafka.topics.topic_ids import Identified
 from woodpecker.kafka.topics.values import BrokerAddress
-from woodpecker.kafka.wire.errors import Error, KafkaRefusal
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -77,11 +77,11 @@ class RequestContext:
     coordinator: GroupCoordinator
     brokers: Brokers
     authorizer: Authorizer
+    quotas: Quotas
+    transactions: LedTransactions
+    queues: ShareQueues
+    admin: ClusterAdministration
     access: AccessRecords | None = None
-    quotas: Quotas | None = None
-    transactions: LedTransactions | None = None
-    queues: ShareQueues | None = None
-    administration: ClusterAdministration | None = None
     settings: BrokerSettings = DEFAULTS
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     since_departure_ms: Callable[[], float] = lambda: math.inf
@@ -98,13 +98,6 @@ class RequestContext:
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
     share_states: ShareStates = field(default_factory=ShareStates)
     share_sessions: ShareSessions = field(default_factory=ShareSessions)
-
-    @property
-    def admin(self) -> ClusterAdministration:
-        """The back end for administration. Raises: KafkaRefusal, if this server has none."""
-        if self.administration is None:
-            raise KafkaRefusal(Error.INVALID_REQUEST, "this server does not administer a cluster")
-        return self.administration
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
         """Log for the operator why this client's request about a topic was refused."""

@@ -12,9 +12,12 @@ from itertools import cycle
 
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
+from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
+from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.connection.connection import KafkaConnection
 from woodpecker.kafka.connection.session import KafkaConnectionState
 from woodpecker.kafka.context import RequestContext
@@ -123,7 +126,7 @@ class _NoBrokers:
 
 @dataclass(frozen=True, slots=True)
 class ModelService:
-    """A running service with its clients: a Kafka producer, the broker's ports and a native client."""
+    """A running service with its clients: a Kafka producer, the broker's back end and a native client."""
 
     producer: Producer
     context: RequestContext
@@ -143,15 +146,20 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
         env = (await stack.enter_async_context(client))._env  # noqa: SLF001  as the role has it
         records = StreamRecords(store.environment.catalog.store, runtime)
         groups = LedGroups(member.node, records, env.routing.owner, partial(ask_home, env))
+        topics, partitions = ChannelTopics(env), LedPartitions(member.node)
         context = RequestContext(
             session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
-            topics=ChannelTopics(env),
-            partitions=LedPartitions(member.node),
+            topics=topics,
+            partitions=partitions,
             groups=groups,
             coordinator=GroupCoordinator(runtime, groups),
             brokers=_NoBrokers(),
             authorizer=member.authorizer,
+            quotas=member.node.quotas,
+            transactions=LedTransactions(member.node, partitions),
+            queues=ShareQueues(env, groups, partitions),
+            admin=ClusterAdministration(member.node, topics),
         )
         await context.topics.create(TOPIC, PARTITIONS, {})
         for index in range(PARTITIONS):

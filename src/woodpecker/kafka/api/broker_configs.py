@@ -35,7 +35,7 @@ OF_BROKERS = {
 
 async def default_retention(context: RequestContext) -> str | None:
     """Return the cluster's ``log.retention.ms``, if it is set. Raises: KafkaRefusal."""
-    found = await context.admin.default_retention_ms() if context.administration else None
+    found = await context.admin.default_retention_ms()
     return None if found is None else str(found)
 
 

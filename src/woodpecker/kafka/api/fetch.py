@@ -193,11 +193,11 @@ def _pack_flexible(index: int, end: int, stable: int, start: int, size: int) -> 
 def count_consumer(context: RequestContext, topic: str) -> None:
     """Raise KafkaRefusal if this client would be one consumer too many for a quota on the topic."""
     rules = context.authorizer.rules
-    if rules is None or not rules.quotas or (quotas := context.quotas) is None:
+    if rules is None or not rules.quotas:
         return
     client = id(context.session)
-    context.session.on_close = functools.partial(quotas.disconnected, client)
-    if refusal := quotas.fetched(client, topic):
+    context.session.on_close = functools.partial(context.quotas.disconnected, client)
+    if refusal := context.quotas.fetched(client, topic):
         raise KafkaRefusal(Error.POLICY_VIOLATION, refusal.message)
 
 

@@ -91,7 +91,7 @@ async def _find_patiently(
         if context.runtime.monotonic_ms() >= until_ms:
             break
         await context.runtime.sleep_ms(LOOK_MS)
-    if request.key_type == TRANSACTION and context.transactions is not None:
+    if request.key_type == TRANSACTION:
         # franz-go would fail all buffered records at that error. This broker names itself instead,
         # and answers the next request with NOT_COORDINATOR, after which clients look again.
         return await _point_to(context, context.transactions.node)

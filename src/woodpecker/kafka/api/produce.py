@@ -170,7 +170,7 @@ class ProduceHandler:
         Kafka delays the next request instead, which a client can escape by reconnecting.
         """
         context = self._context
-        if context.quotas is None or not _is_over_quota(partitions):
+        if not _is_over_quota(partitions):
             return False
         sizes = _sizes_by_account(partitions, batches)
         while wait_ms := context.quotas.wait_ms(self._writer, sizes):
@@ -180,9 +180,8 @@ class ProduceHandler:
         return True
 
     def _charge_share(self, call: ProduceCall) -> None:
-        if (quotas := self._context.quotas) is not None:
-            sizes = _sizes_by_account(call.partitions, call.batches)
-            call.throttle_ms = min(quotas.charge_client(self._writer, sizes), INT32_MAX)
+        sizes = _sizes_by_account(call.partitions, call.batches)
+        call.throttle_ms = min(self._context.quotas.charge_client(self._writer, sizes), INT32_MAX)
 
     async def _prepare(
         self, call: ProduceCall, at: int, name: tuple[str, int], by_id: TopicsById | None

@@ -62,8 +62,6 @@ _PASSING = (
 
 async def queues_for(context: RequestContext, name: str, action: Action) -> ShareQueues:
     """Return the queues of share groups if the client may do this to one. Raises: KafkaRefusal."""
-    if context.queues is None:
-        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no share groups")
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
         text = f"the id of a share group takes 1 to {NAME_MAX_BYTES} bytes"
         raise LoggedRefusal(Error.INVALID_REQUEST, text)

@@ -14,7 +14,7 @@ from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.kafka.api.login import check, note, refusal
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for
-from woodpecker.kafka.backend.transactions import LedTransactions, ProducerState
+from woodpecker.kafka.backend.transactions import ProducerState
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.group_coordinator.topic_matching import matcher
 from woodpecker.kafka.wire import transaction_admin_api as wire
@@ -40,12 +40,6 @@ def _state_of(row: TransactionalId) -> str:
     return _STATES[row.phase][row.is_commit]
 
 
-def _back_end(context: RequestContext) -> LedTransactions:
-    if context.transactions is None:
-        raise KafkaRefusal(Error.UNSUPPORTED_VERSION, "this broker runs no transactions")
-    return context.transactions
-
-
 async def list_transactions(
     context: RequestContext, request: wire.ListTransactionsRequest
 ) -> wire.ListTransactionsResponse:
@@ -53,9 +47,9 @@ async def list_transactions(
     pattern = request.transactional_id_pattern
     try:
         matches = matcher(pattern) if pattern else None
-        before = await _back_end(context).rows()
+        before = await context.transactions.rows()
         await context.groups.wait_for_coordinators()
-        rows = {**before, **await _back_end(context).rows()}
+        rows = {**before, **await context.transactions.rows()}
     except KafkaRefusal as refused:
         # Clients repeat this request only after this error, and not after NOT_COORDINATOR.
         error = group_error_of(refused)
@@ -93,7 +87,7 @@ async def describe_transactions(
         else:
             allowed.append(name)
     if allowed:
-        found |= await _back_end(context).find(allowed)
+        found |= await context.transactions.find(allowed)
     return wire.DescribeTransactionsResponse(
         transaction_states=[_described(context, name, row) for name, row in found.items()]
     )
@@ -140,13 +134,12 @@ async def describe_producers(
         keys = [(name, index) for index in indexes]
         try:
             check(context, Action.READ, name)
-            _back_end(context)
         except KafkaRefusal as refused:
             found |= dict.fromkeys(keys, refused)
         else:
             allowed += keys
     if allowed:
-        found |= await _back_end(context).producers(allowed)
+        found |= await context.transactions.producers(allowed)
     topics, budget = [], WorkBudget(context.scheduler)
     for name, indexes in asked.items():
         partitions = [await budget.run(_producers(found.pop((name, at)), at)) for at in indexes]
@@ -216,7 +209,7 @@ async def _abort(context: RequestContext, marker: wire.TxnMarker, topic: str, in
         if marker.transaction_result:
             raise KafkaRefusal(Error.INVALID_REQUEST, "only its producer can commit a transaction")
         producer = marker.producer_id, marker.producer_epoch
-        name = await _back_end(context).abort_in(topic, index, producer, guard)
+        name = await context.transactions.abort_in(topic, index, producer, guard)
     except KafkaRefusal as refused:
         context.warn(topic, refused.reason, refused.message)
         return refused.reason

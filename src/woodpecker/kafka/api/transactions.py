@@ -52,11 +52,6 @@ async def transactions_for(
     the topics of an application and the ids that it derives.
     """
     check(context, action, transactional_id)
-    # This is the only error that every client reports at once instead of trying again.
-    if context.transactions is None:
-        raise KafkaRefusal(
-            Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "this broker runs no transactions"
-        )
     if not 0 < len(transactional_id.encode()) <= ID_MAX_BYTES:
         raise KafkaRefusal(
             Error.INVALID_REQUEST, f"a transactional id has 1 to {ID_MAX_BYTES} bytes"
