@@ -87,7 +87,7 @@ def test_the_page_states_the_bound_on_series() -> None:
 
 def test_the_findings_that_the_guide_to_slowness_names_exist() -> None:
     rows = re.findall(r"^\| (`.+`) \|", text_of("docs/guides/slow.md"), re.MULTILINE)
-    folders = ("server/console", "streaming/node/upkeep", "streaming/core/cluster")
+    folders = ("server/findings", "streaming/node/upkeep", "streaming/core/cluster")
     files = (file for one in folders for file in (pages.ROOT / "src/woodpecker" / one).glob("*.py"))
     source = "".join(file.read_text(encoding="utf-8") for file in files)
     signs = re.findall("`(.+?)`", " ".join(rows))

@@ -40,6 +40,7 @@ from woodpecker.server.findings.attention import (
 )
 from woodpecker.server.findings.findings import Observed, Survey, findings_of
 from woodpecker.server.findings.health_notices import is_beating
+from woodpecker.server.findings.need import Need
 from woodpecker.server.findings.survey import stop_reason, survey
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.codec.records import NODES
@@ -76,7 +77,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     state = await _state(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
     backup_ms, channels, kinds = None, 0, dict[str, Kind]()
-    journals, of_mirrors = list[NodeRecord](), list[answers.Need]()
+    journals, of_mirrors = list[NodeRecord](), list[Need]()
     async with _despite_outage(state) as missing:
         journals = await _journals(backend, store)
         backup_ms = await _backup_ms(backend, store)
@@ -123,7 +124,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     )
 
 
-def _findings(backend: Backend, seen: Observed) -> list[answers.Need]:
+def _findings(backend: Backend, seen: Observed) -> list[Need]:
     # An ACL can deny an operator the page of users, whose names some findings contain.
     return findings_of(seen, may_see_rules=backend.reception.allows(Action.DESCRIBE_CLUSTER, ""))
 
@@ -152,11 +153,9 @@ async def _survey(backend: Backend, store: Client, nodes: Sequence[NodeInfo]) ->
 
 
 @asynccontextmanager
-async def _despite_outage(
-    state: ClusterState, text: str = NO_STORE
-) -> AsyncIterator[list[answers.Need]]:
+async def _despite_outage(state: ClusterState, text: str = NO_STORE) -> AsyncIterator[list[Need]]:
     """Give up on the store if the coordinator knows of a problem, so that the page can name it."""
-    missing: list[answers.Need] = []
+    missing: list[Need] = []
     has_problem = any(need.level == PROBLEM for need in needs_of(state, ()))
     try:
         async with asyncio.timeout(OUTAGE_S if has_problem else None):
@@ -164,7 +163,7 @@ async def _despite_outage(
     except (WoodpeckerError, TimeoutError):
         if not has_problem:
             raise
-        missing.append(answers.Need(level=NOTICE, text=text, command="woodpecker doctor"))
+        missing.append(Need(level=NOTICE, text=text, command="woodpecker doctor"))
 
 
 async def _backup_ms(backend: Backend, store: Client) -> int | None:
@@ -189,7 +188,7 @@ def _by_mode(
     )
 
 
-async def _channels(backend: Backend) -> tuple[int, list[answers.Need]]:
+async def _channels(backend: Backend) -> tuple[int, list[Need]]:
     """Return the number of channels, and what the mirrors among them need."""
     async with backend.service() as client:
         mirrors, now_ms = Mirrors(client.environment), backend.runtime.now_us() // 1000
@@ -223,12 +222,12 @@ def _by_number(row: answers.Member | answers.Journal | answers.Pchannel) -> str:
 
 
 async def _of_store(backend: Backend, store: Client) -> answers.Overview:
-    journals, surveyed, gaps = list[NodeRecord](), Survey(), list[answers.Need]()
+    journals, surveyed, gaps = list[NodeRecord](), Survey(), list[Need]()
     try:
         journals, surveyed = await _journals(backend, store), await _survey(backend, store, ())
     except WoodpeckerError:
         # Whoever reads logs may have no access to the records of a service.
-        gaps.append(answers.Need(level=NOTICE, text=NO_SURVEY, command="woodpecker status"))
+        gaps.append(Need(level=NOTICE, text=NO_SURVEY, command="woodpecker status"))
     backup_ms = await _backup_ms(backend, store)
     seen = Observed(
         now_ms=backend.runtime.now_us() // 1000, state=None, journals=journals,
