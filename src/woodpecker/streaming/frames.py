@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from woodpecker.base.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.access.quotas import QuotaUsage
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
@@ -403,7 +403,7 @@ class NodeStatus:
     pchannels: Sequence[PchannelStatus]
     clock_us: int
     memory_bytes: int = 0
-    quotas: Sequence[Use] = ()
+    quotas: Sequence[QuotaUsage] = ()
     bill: Bill | None = None  # None where requests are free
     pacing: Pacing | None = None  # None from older versions
     traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
@@ -424,7 +424,7 @@ class WatchStatus:
     """
 
     epoch: int
-    others: Sequence[Use] = ()
+    others: Sequence[QuotaUsage] = ()
     agreed_us: int = 0
     bill: Bill | None = None  # of all other nodes together
     spacing: Spacing | None = None  # None leaves the last orders in force

@@ -10,7 +10,7 @@ from tests.kit.conformance.queue_samples import QUEUE_EXCHANGES
 from tests.kit.conformance.split_samples import HOT, SPLIT_EXCHANGES
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.access.quotas import QuotaUsage
 from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
@@ -218,7 +218,7 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.Close(),
     frames.Closed(),
 )
-USE = Use(
+USE = QuotaUsage(
     names="a.*",
     writers=2,
     waiting=1,

@@ -1,20 +1,23 @@
-"""Rules of reading: where a reader is, what comes next there, and when it is at an end.
+"""Decides which segment and block a reader takes next, by following the log's hash chain.
 
-A reader's position is (seq, digest of the last block it took, the segment of that block). Segments and
-their sealed forms come and go; whatever is read next must continue the chain from that digest, so a
-reader never skips an entry silently, never shows another history, and never goes back.
+A reader's position is a seq, the digest of the last block that it took, and that block's segment.
+Segments may be closed, sealed or trimmed meanwhile, but the next block must link to that digest. So
+a reader never skips an entry silently, never shows another history, and never goes back.
 
-Taking blocks (``fit``):
-    block links to my digest                    -> take it
-    block is mine, or ends at or below my seq   -> skip it (seen before)
-    anything else                               -> it does not continue what was shown
-A block without entries is taken silently: it moves the digest, not the seq.
+``fit`` judges a block:
 
-Choosing segments (``enter``), in the order of the manifest:
-    my segment or an earlier one, read to its end -> pass over
-    the next one                                  -> its ``prev_digest`` must be my digest
-    mine and all between are trimmed away         -> the first kept one, if it begins at my seq
-Of several segments with equal base_seq the last owns the seq: those that end at it are passed over.
+- Take it if it links to the reader's digest. A block without entries advances only the digest.
+- Skip it if it is the reader's last block, or ends at or below the reader's seq.
+- Any other block breaks the chain.
+
+``enter`` judges the segments, in the order of the manifest:
+
+- Pass over earlier segments, and the reader's own once it is read to its end.
+- The next segment must link to the reader's digest.
+- If the reader's segment was trimmed, continue in the first kept one if that begins at the reader's
+  seq.
+
+If several segments begin at the same seq, all but the last are empty, and are passed over.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ LEVEL_PAGES_MAX = 64  # references to pages of one level before they are folded 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Span:
-    """What retention looks at in one closed segment."""
+    """The end, size and age of one closed segment, which are all that retention needs."""
 
     end_seq: int
     bytes: int
@@ -28,7 +28,7 @@ class Span:
 
 
 def span_of(segment: Segment) -> Span:
-    """A closed segment as retention sees it."""
+    """Return the span of a closed segment."""
     assert segment.end is not None
     return Span(
         end_seq=segment.end.seq,
@@ -70,7 +70,10 @@ def trim_target(
 
 
 def droppable(manifest: Manifest) -> tuple[Segment, ...]:
-    """Inline segments wholly below the trim point; they can be dropped once the pages before are."""
+    """Return the manifest's own segments that lie wholly below the trim point.
+
+    They may be dropped only after the pages before them.
+    """
     dropped = []
     for segment in manifest.segments:
         if segment.end is None or segment.end.seq > manifest.trim_point:
@@ -80,7 +83,7 @@ def droppable(manifest: Manifest) -> tuple[Segment, ...]:
 
 
 def spill_due(manifest: Manifest) -> tuple[Segment, ...]:
-    """The oldest SEALED segments, if so many are inline that they should move into a page."""
+    """Return the oldest sealed segments if the manifest has too many, to move them to a page."""
     sealed = 0
     for segment in manifest.segments:
         if segment.sealed is None:
@@ -90,7 +93,11 @@ def spill_due(manifest: Manifest) -> tuple[Segment, ...]:
 
 
 def fold_due(manifest: Manifest) -> tuple[int, int, int] | None:
-    """(level, first, end) of a run of pages to fold into one of ``level + 1``, or None."""
+    """Return the level, first index and end of a run of pages to fold, or None.
+
+    Pages form a tree. A run of one level becomes one page of the next, so the manifest grows only
+    with the logarithm of the log's length.
+    """
     for level in sorted({page.level for page in manifest.pages}):
         run = [i for i, page in enumerate(manifest.pages) if page.level == level]
         if len(run) > LEVEL_PAGES_MAX:

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.access.quotas import (
     NOTHING,
     TURN_MS,
     Bucket,
-    Use,
+    QuotaUsage,
     read_room,
     read_share,
     read_use,
@@ -56,7 +56,7 @@ class ReadRate:
         self._excess_bytes, self._excess_until_ms = 0, 0.0
         self._excess_of: Hashable = None
 
-    def limit(self, bytes_s: int, others: Use = NOTHING) -> None:
+    def limit(self, bytes_s: int, others: QuotaUsage = NOTHING) -> None:
         """Apply the quota's rate for the whole cluster, of which the other nodes use a part."""
         self.charge(0)
         self.bytes_s = read_share(bytes_s, others) if bytes_s else 0
@@ -84,7 +84,7 @@ class ReadRate:
         is_recent = self._runtime.monotonic_ms() < self._excess_until_ms
         return self._excess_bytes if is_recent and self._excess_of != reader.program else 0
 
-    def report(self, seconds: float) -> Use:
+    def report(self, seconds: float) -> QuotaUsage:
         """Return the usage of the past seconds for the other nodes, and begin to count again."""
         use = read_use(
             self.names, self.read_bytes / seconds, self.bytes_s, is_in_debt=self.wait_ms > 0

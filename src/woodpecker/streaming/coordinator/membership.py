@@ -14,7 +14,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.access.quotas import QuotaUsage
 from woodpecker.streaming.core.cluster import fleet
 from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, OwnerObservation
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
@@ -371,7 +371,7 @@ class Membership:
             return 0
         return self._runtime.now_us() + self.fleet.usual_clock_off_us(self._runtime.monotonic_ms())
 
-    def _others(self, node: str) -> Sequence[Use]:
+    def _others(self, node: str) -> Sequence[QuotaUsage]:
         """What the nodes beside this one make of each quota."""
         now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes
         for name in self._quotas.nodes:

@@ -35,9 +35,13 @@ from woodpecker.base.lazy_dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatorRecord:
-    """Who decides. ``epoch`` grows with every change of holder; ``beat`` with every sign of life.
+    """The coordinator's lease (``cluster/election.py``).
 
-    ``ttl_ms``: for how long it may stand still while its holder lives; 0: as the watcher's settings say.
+    Attributes:
+        epoch: grows with every change of holder.
+        beat: grows with every heartbeat.
+        ttl_ms: the longest time between two heartbeats of a live holder. If it is 0, the watcher's
+            own setting applies.
     """
 
     epoch: int
@@ -50,11 +54,14 @@ class CoordinatorRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRecord:
-    """One streaming node, judged by observed change of ``beat``, never by comparing clocks.
+    """One streaming node. It is alive while ``beat`` changes, so clocks are never compared.
 
-    ``host``: of a member of a cluster (``server/roles/joining.py``), where it runs; "": it is none.
-    ``ttl_ms``: as in ``CoordinatorRecord``.
-    ``token_prefixes``: how the principals begin that its issuers can name. Older versions have None.
+    Attributes:
+        host: the machine of a cluster's member (``server/roles/joining.py``), or "" for other
+            nodes.
+        ttl_ms: as in ``CoordinatorRecord``.
+        token_prefixes: the prefixes of the principals that the node's token issuers can name. Older
+            versions have None.
     """
 
     node: str
@@ -65,7 +72,7 @@ class NodeRecord:
     features_max: int = 1
     draining: bool = False
     frozen: bool = False
-    is_up: bool = True  # False: it left in good order
+    is_up: bool = True  # False after a clean shutdown
     beat: int = 0
     version: str = ""
     host: str = ""
@@ -88,7 +95,7 @@ class Assignment(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Owner:
-    """A node's life under a term."""
+    """The incarnation of a node to which a pchannel is assigned for one term."""
 
     node: str
     incarnation: str
@@ -98,7 +105,7 @@ class Owner:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelRecord:
-    """One pchannel: which log, which term, whose. ``term`` grows by 1 with every change of owner."""
+    """A pchannel's log and owner. ``term`` grows by 1 with every change of owner."""
 
     name: str
     log: str  # name of the log
@@ -124,7 +131,7 @@ class Life(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VchannelRecord:
-    """One vchannel. ``vcid`` is never used again; the name may be, with another vcid."""
+    """One vchannel. Its name may be reused after a deletion, but its ``vcid`` never is."""
 
     name: str
     vcid: int
@@ -133,14 +140,14 @@ class VchannelRecord:
     retention_age_s: int | None = None
     retention_bytes: int | None = None
     request: str = ""  # id of the request that created it, for repeats
-    deletion: str = ""  # ... that deleted it, or the one before it of this name
+    deletion: str = ""  # id of the request that deleted it, or its predecessor of this name
     attributes: tuple[tuple[str, str], ...] = ()
     # Added to the term for Kafka's clients, who drop what an older epoch says of a name.
     epoch: int = 0
     first_epoch: int = 0  # lower sums of the two belong to deleted channels of this name [C643]
     partitions: int = 1  # in the record of partition 0
     own_log: bool = False  # each partition has a log for itself
-    topic: str = ""  # in those of the others: its name
+    topic: str = ""  # in the records of other partitions, the name of partition 0
     policy_version: int = 0  # raised before a policy or an age is sent to the partitions
     # The partitions may have another policy or age than this record, until both are sent again.
     is_policy_unsettled: bool = False
@@ -206,15 +213,19 @@ def topic_if_first(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counters:
-    """Grow only. ``unfinished``: ids of broadcasts begun and not ended, sorted.
+    """The service's counters, which never decrease.
 
-    ``epoch``: of the newest coordinator that takes broadcast ids; older ones take none.
-    ``homes``: consumer groups are at home in the first so many pchannels, for ever; 0: not yet decided.
-    ``chosen``: the number of shared logs that an operator wanted. So many stay in use, at full speed.
+    Attributes:
+        epoch: that of the newest coordinator. It fences older ones from taking broadcast ids.
+        unfinished: the sorted ids of the broadcasts that have begun and not ended.
+        homes: the number of pchannels, from p0 on, that store consumer groups. It is 0 until it is
+            decided, and never changes afterwards.
+        chosen: the number of shared logs that an operator has asked for. That many stay in use, at
+            full speed.
     """
 
     epoch: int = 0
-    pchannels: int = 0  # how many there are to be, p0 and on; 0: not yet decided
+    pchannels: int = 0  # the intended number, from p0 on, or 0 until it is decided
     next_vcid: int = 1
     next_broadcast: int = 1
     unfinished: tuple[int, ...] = ()
@@ -231,7 +242,7 @@ class Features:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """What a person wants of balancing."""
+    """The operator's settings for balancing."""
 
     balance: bool = True
     expected_nodes: int = 0
@@ -283,17 +294,17 @@ class BroadcastState(StrEnum):
 
     PENDING = "pending"
     DONE = "done"
-    PARKED = "parked"  # waits for a person
+    PARKED = "parked"  # waits for an operator
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BroadcastResult:
-    """What became of a broadcast on one target."""
+    """The outcome of a broadcast on one target."""
 
     channel: str
     seq: int = -1
     tick: int = -1
-    skipped: str = ""  # why; "": it was written
+    skipped: str = ""  # the reason, or "" if it was written
     partition: int = -1  # its number in its channel; earlier versions did not store it
     term: int = 0  # nor this, by which a leader knows a position that a restore has lost [C131]
 
@@ -352,7 +363,7 @@ class BroadcastKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KafkaBroker:
-    """Where Kafka's clients reach a node. ``number``: its id for them, for ever."""
+    """A node's addresses for Kafka's clients. ``number`` is its permanent broker id."""
 
     number: int
     node: str
@@ -361,7 +372,7 @@ class KafkaBroker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KafkaBrokers:
-    """All nodes that ever served Kafka's clients, by number. ``cluster``: id that clients are told."""
+    """Kafka's cluster id, and all nodes that ever served its clients, sorted by broker id."""
 
     cluster: str
     brokers: tuple[KafkaBroker, ...] = ()

@@ -50,7 +50,7 @@ class PartitionId:
 
 @dataclass(frozen=True, slots=True)
 class GrowthCut:
-    """The place in a partition from which keys are divided among ``count`` partitions.
+    """The position in a partition from which keys are divided among ``count`` partitions.
 
     It takes the seq ``seq`` and no offset, so the next message has the offset ``offset``.
     """
@@ -215,7 +215,7 @@ ANYTHING = Where()
 
 
 class StartForm(StrEnum):
-    """How a place to start is given; ``value`` of ``Start`` is in the form's unit."""
+    """How a consumer's start is given, which decides the unit of ``Start.value``."""
 
     EARLIEST = "earliest"
     LATEST = "latest"
@@ -228,11 +228,13 @@ class StartForm(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """Where a consumer begins. ``term``: of the owner that told the position; 0: unknown.
+    """Where a consumer begins.
 
-    ``low``: a seq at or below which reading must begin to see all of it (section on resuming); -1: unknown.
-    ``ranges``: (first, last) effective seqs above the position that are already acknowledged.
-    ``origin``: the partition that the position came from, if that is known [C802].
+    Attributes:
+        term: that of the leader that reported the position, or 0 if it is unknown.
+        low: as in ``Position``.
+        ranges: the first and last effective seq of each acknowledged range above the position.
+        origin: the partition that the position came from, if that is known [C802].
     """
 
     form: StartForm
@@ -245,7 +247,7 @@ class Start:
 
 
 class EndForm(StrEnum):
-    """How the end of a consumer is given; exclusive."""
+    """How a consumer's end is given. The end itself is not delivered."""
 
     NEVER = "never"
     POSITION = "position"

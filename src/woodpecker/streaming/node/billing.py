@@ -17,9 +17,9 @@ from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming.core.cluster.bill import (
     Bill,
     Pacing,
+    median_of_known,
     share,
     spacing_ms,
-    usual_cycle_ms,
     usual_put_ms,
 )
 from woodpecker.streaming.core.cluster.put_budget import Spacing, cost_of
@@ -160,7 +160,7 @@ class Billing:
             for name, owner in self._owners.items()
             if owner.serving is not None and name in self._costs
         }
-        cycle_ms = usual_cycle_ms(pacer.cycle_ms for pacer in pacers.values())
+        cycle_ms = median_of_known(pacer.cycle_ms for pacer in pacers.values())
         spaced = [self._intervals[name] for name in pacers if name in self._intervals]
         self.own = Bill(
             blocks=list(self._costs.values()),

@@ -19,7 +19,7 @@ from woodpecker.streaming.core.access.quotas import (
     SETTLED_MS,
     Bucket,
     Named,
-    Use,
+    QuotaUsage,
     consumers_problem,
     kept_problem,
     rate_problem,
@@ -117,9 +117,9 @@ class Quotas:
         self._full_ms: dict[str, float] = {}  # when each storage quota became full
         self._consumers: Counter[tuple[int, str]] = Counter()  # by vcid and name
         self._fetchers: dict[Hashable, dict[str, float]] = {}  # last fetch by client and topic
-        self._others: dict[str, Use] = {}
+        self._others: dict[str, QuotaUsage] = {}
         self._heard_ms = self._told_ms = runtime.monotonic_ms()
-        self._use: list[Use] = []
+        self._use: list[QuotaUsage] = []
 
     # --- which quotas apply ---
 
@@ -461,7 +461,7 @@ class Quotas:
     # --- usage that nodes exchange through the coordinator ---
 
     @property
-    def use(self) -> Sequence[Use]:
+    def use(self) -> Sequence[QuotaUsage]:
         """This node's usage of each quota, recomputed at most once a second."""
         now_ms = self._runtime.monotonic_ms()
         if now_ms - self._heard_ms > STALE_MS:
@@ -478,7 +478,7 @@ class Quotas:
         found = [self._use_of(names, seconds, consumers[names]) for names in sorted(used)]
         if reads := self.reads.report(seconds):
             found = together([found, reads])
-        self._use = [use for use in found if use != Use(names=use.names)]
+        self._use = [use for use in found if use != QuotaUsage(names=use.names)]
         self._told_ms = now_ms
         self._wrote.clear()
         self._waiting.clear()
@@ -506,9 +506,9 @@ class Quotas:
         for names in set(full_elsewhere).union(self._full_ms, *self._kept.values()) & quotas.keys():
             self._kept_problem(names, quotas[names], now_ms)
 
-    def _use_of(self, names: str, seconds: float, consumers: int) -> Use:
+    def _use_of(self, names: str, seconds: float, consumers: int) -> QuotaUsage:
         waits, wrote = names in self._waiting, self._wrote[names]
-        return Use(
+        return QuotaUsage(
             names=names,
             writers=int(waits or wrote > 0),
             waiting=int(waits),
@@ -517,7 +517,7 @@ class Quotas:
             kept_bytes=self._kept_here(names),
         )
 
-    def hear(self, others: Sequence[Use]) -> None:
+    def hear(self, others: Sequence[QuotaUsage]) -> None:
         """Record the combined usage of all other nodes."""
         if others:
             self._doubt_spares()

@@ -10,7 +10,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.read_rates import Rates, ReadRate
 from woodpecker.streaming.core.access.grants import Rules, possible_topic, quotas_of
-from woodpecker.streaming.core.access.quotas import NOTHING, Use
+from woodpecker.streaming.core.access.quotas import NOTHING, QuotaUsage
 from woodpecker.streaming.core.fold import Fold
 
 KNOWN_CHANNELS = 100_000
@@ -42,7 +42,7 @@ class ReadQuotas:
         self._rules = authorizer.rules
         self._rates: dict[str, ReadRate] = {}
         self._by_vcid: dict[int, Rates] = {}
-        self._others: Mapping[str, Use] = {}
+        self._others: Mapping[str, QuotaUsage] = {}
 
     def of(self, fold: Fold, vcid: int) -> Rates:
         """Return the rates that apply to a channel now. This is called for every batch."""
@@ -90,12 +90,12 @@ class ReadQuotas:
             if not rate.bytes_s:
                 del self._rates[names]
 
-    def hear(self, others: Mapping[str, Use]) -> None:
+    def hear(self, others: Mapping[str, QuotaUsage]) -> None:
         """Divide the rates by the combined usage of all other nodes."""
         self._others = others
         self._follow()
 
-    def report(self, seconds: float) -> list[Use]:
+    def report(self, seconds: float) -> list[QuotaUsage]:
         """Return this node's usage since the last call, and add it to the metrics."""
         self._follow()
         for names, rate in self._rates.items():

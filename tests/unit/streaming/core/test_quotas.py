@@ -10,7 +10,7 @@ from woodpecker.streaming.core.access.quotas import (
     QUOTA,
     SETTLED_MS,
     Bucket,
-    Use,
+    QuotaUsage,
     consumers_problem,
     kept_problem,
     rate_problem,
@@ -43,11 +43,11 @@ def test_a_second_is_lent_and_then_worked_off() -> None:
     [
         (Quota(bytes_s=100), 100, NOTHING, 0),
         (Quota(bytes_s=100), 200, NOTHING, 1001),
-        (Quota(bytes_s=100), 100, Use(names="a.*", writers=1, waiting=1), 1001),
+        (Quota(bytes_s=100), 100, QuotaUsage(names="a.*", writers=1, waiting=1), 1001),
         (Quota(), 10**9, NOTHING, 0),
     ],
 )
-def test_a_rate(quota: Quota, owed: int, others: Use, wait_ms: int) -> None:
+def test_a_rate(quota: Quota, owed: int, others: QuotaUsage, wait_ms: int) -> None:
     found = rate_problem("a.*", quota, Bucket(owed_bytes=owed), others, 0)
     assert (0 if found is None else found.after_ms) == wait_ms
     assert found is None or "quota of 'a.*' is 100 bytes a second" in found.message
@@ -57,13 +57,13 @@ def test_a_rate(quota: Quota, owed: int, others: Use, wait_ms: int) -> None:
     ("others", "expected"),
     [
         (NOTHING, 900),
-        (Use(names="", writers=1, bytes_s=300), 600),  # he has all that he wants
-        (Use(names="", writers=1, bytes_s=800), 450),  # ... and too much
-        (Use(names="", writers=2, waiting=2), 300),
-        (Use(names="", writers=2, waiting=1, bytes_s=100), 400),
+        (QuotaUsage(names="", writers=1, bytes_s=300), 600),  # he has all that he wants
+        (QuotaUsage(names="", writers=1, bytes_s=800), 450),  # ... and too much
+        (QuotaUsage(names="", writers=2, waiting=2), 300),
+        (QuotaUsage(names="", writers=2, waiting=1, bytes_s=100), 400),
     ],
 )
-def test_members_divide_a_rate(others: Use, expected: int) -> None:
+def test_members_divide_a_rate(others: QuotaUsage, expected: int) -> None:
     assert share(900, others) == expected
 
 
@@ -72,7 +72,7 @@ def test_members_divide_a_rate(others: Use, expected: int) -> None:
 )
 def test_what_members_write_together_is_the_rate(wanted: tuple[int, ...]) -> None:
     """Each hears of the others, again and again: all that is wanted is given, up to 900."""
-    uses = [[Use(names="q")] for _ in wanted]
+    uses = [[QuotaUsage(names="q")] for _ in wanted]
     wrote = [0]
     for _ in range(5):
         shares = [
@@ -80,7 +80,11 @@ def test_what_members_write_together_is_the_rate(wanted: tuple[int, ...]) -> Non
         ]
         wrote = [min(pair) for pair in zip(wanted, shares, strict=True)]
         uses = [
-            [Use(names="q", writers=1, waiting=int(want > got), bytes_s=0 if want > got else got)]
+            [
+                QuotaUsage(
+                    names="q", writers=1, waiting=int(want > got), bytes_s=0 if want > got else got
+                )
+            ]
             for want, got in zip(wanted, wrote, strict=True)
         ]
     assert sum(wrote) == pytest.approx(min(900, sum(wanted)), rel=0.01)
@@ -106,7 +110,7 @@ def test_bytes_kept(kept: int, full_for_ms: float, kind: ErrorCode | None) -> No
 def test_consumers_are_counted_together() -> None:
     ax, ay, bx = ("a.x", ""), ("a.y", ""), ("b.x", "")
     assert consumers_problem(RULES, ax, {ax: 1, bx: 5}, {}) is None
-    elsewhere = {"a.*": Use(names="a.*", consumers=1)}
+    elsewhere = {"a.*": QuotaUsage(names="a.*", consumers=1)}
     for here, others in ({ax: 1, ay: 1}, {}), ({ax: 1}, elsewhere):
         refusal = consumers_problem(RULES, ax, here, others)
         assert refusal is not None

@@ -84,7 +84,7 @@ async def test_commits_and_generations_are_there_for_the_next_owner():
 async def test_a_commit_that_changes_nothing_is_written_now_and_then(
     monkeypatch: pytest.MonkeyPatch,
 ):
-    monkeypatch.setattr(rules, "SAID_AGAIN_US", 60_000_000)
+    monkeypatch.setattr(rules, "REFRESH_US", 60_000_000)
     async with one_home() as (cluster, member, groups):
         log, sequencer = groups.log_of("g"), member.leader.sequencer
         await log.commit("g", {1: Committed(offset=5, leader_epoch=-1, metadata="")})

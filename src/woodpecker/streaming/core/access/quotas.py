@@ -1,10 +1,12 @@
-"""Limits that the channels of a prefix share, over all members of a cluster. Pure.
+"""Quotas: limits that all channels with a common prefix share, across the members of a cluster.
 
-Each member judges by itself. Once a second it tells the coordinator what it makes of each quota, and hears what the others do
-(``Use``). So a limit may be passed by what they do in about two seconds, and no more.
+Each member enforces a quota by itself, so that no write waits for the coordinator. Once a second it
+reports its ``QuotaUsage`` to the coordinator, and learns that of the other members. A limit can
+therefore be exceeded by at most what the others use in about two seconds.
 
-A rate is divided: members that want more than they get have equal parts of what the others leave.
-``shares.py`` divides a member's part among its clients.
+A rate is divided among the members by max-min fairness: those that want more than they get split
+equally what the rest leave. Each member enforces its share with a leaky bucket, and ``shares.py``
+divides that share among the member's clients.
 """
 
 from __future__ import annotations
@@ -20,9 +22,9 @@ from woodpecker.base.text import counted
 from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
-QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
+QUOTA = "quota"  # the ``Refusal.reason`` that clients raise as ``Overloaded``
 CHECK_QUOTA = "check-quota"  # the kind of ``AppendControl`` that asks whether writing is allowed
-SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
+SETTLED_MS = 4_000.0  # a channel that moves to another member may be counted twice for this long
 # Reading is divided into turns of this length, because what delays the other channels of a member
 # is the size of a single response.
 TURN_MS = 10
@@ -35,14 +37,17 @@ Named = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Use:
-    """What members make of the quota of ``names``.
+class QuotaUsage:
+    """How much of one quota some members use.
 
     Attributes:
-        writers: how many of them write. waiting: how many of these would write more.
-        bytes_s: written by those that do not wait.
-        consumers: that are open. kept_bytes: that their channels keep.
-        readers, readers_waiting, read_bytes_s: the same as the first three, for reading.
+        names: the pattern of channel names that identifies the quota.
+        writers: the number of members that write.
+        waiting: the number of writers that would write more if they could.
+        bytes_s: the write rate of the writers that do not wait.
+        consumers: the number of open consumers.
+        kept_bytes: the bytes that the members' channels retain.
+        readers, readers_waiting, read_bytes_s: the same as the three fields for writing.
     """
 
     names: str
@@ -56,27 +61,27 @@ class Use:
     read_bytes_s: int = 0
 
 
-NOTHING = Use(names="")
-_COUNTS = tuple(one.name for one in fields(Use))[1:]
+NOTHING = QuotaUsage(names="")
+_COUNTS = tuple(one.name for one in fields(QuotaUsage))[1:]
 
 
-def together(told: Iterable[Sequence[Use]]) -> list[Use]:
-    """What several members make of each quota."""
-    found: dict[str, Use] = {}
-    for use in (use for uses in told for use in uses):
-        before = found.get(use.names, Use(names=use.names))
+def together(reports: Iterable[Sequence[QuotaUsage]]) -> list[QuotaUsage]:
+    """Add up the reports of several members, quota by quota."""
+    found: dict[str, QuotaUsage] = {}
+    for use in (use for uses in reports for use in uses):
+        before = found.get(use.names, QuotaUsage(names=use.names))
         sums = {name: getattr(before, name) + getattr(use, name) for name in _COUNTS}
         found[use.names] = replace(before, **sums)
     return list(found.values())
 
 
-def share(bytes_s: int, others: Use) -> int:
-    """How fast a member may write under a quota of so much, beside ``others``."""
+def share(bytes_s: int, others: QuotaUsage) -> int:
+    """Return one member's share of the write quota ``bytes_s``, given the other members' usage."""
     return _share(bytes_s, others.writers, others.waiting, others.bytes_s)
 
 
-def read_share(bytes_s: int, others: Use) -> int:
-    """Return how fast a member may serve readers under a quota of so much."""
+def read_share(bytes_s: int, others: QuotaUsage) -> int:
+    """Return one member's share of the read quota ``bytes_s``, given the others' usage."""
     return _share(bytes_s, others.readers, others.readers_waiting, others.read_bytes_s)
 
 
@@ -85,37 +90,43 @@ def _share(bytes_s: int, active: int, waiting: int, used_bytes_s: int) -> int:
     return max(left, bytes_s // (1 + active), 1)
 
 
-def read_use(names: str, bytes_s: float, share_bytes_s: int, *, is_in_debt: bool) -> Use:
-    """Return what a member tells the others after it has served readers at this rate."""
+def read_use(names: str, bytes_s: float, share_bytes_s: int, *, is_in_debt: bool) -> QuotaUsage:
+    """Return the usage that a member reports after it has served readers at this rate."""
     if is_in_debt or bytes_s >= BUSY_SHARE * share_bytes_s:
-        return Use(names=names, readers=1, readers_waiting=1)
-    return Use(names=names, readers=int(bytes_s > 0), read_bytes_s=max(0, int(bytes_s)))
+        return QuotaUsage(names=names, readers=1, readers_waiting=1)
+    return QuotaUsage(names=names, readers=int(bytes_s > 0), read_bytes_s=max(0, int(bytes_s)))
 
 
 class Bucket(Struct, frozen=True, kw_only=True):
-    """Bytes that were written and not yet worked off at the rate of a quota: up to a second's worth are allowed."""
+    """A leaky bucket: writes fill it, and it drains at the quota's rate.
+
+    It may hold a second's worth of bytes. A batch is charged after it is admitted, so even one that
+    is larger than the bucket can be written.
+    """
 
     owed_bytes: float = 0.0
     at_ms: float = 0.0
 
     def left(self, rate: int, now_ms: float) -> float:
-        """Bytes owed by now."""
+        """Return the bytes that have not drained by ``now_ms``."""
         return max(0.0, self.owed_bytes - rate * (now_ms - self.at_ms) / 1000)
 
     def wait_ms(self, rate: int, now_ms: float) -> int:
-        """How long nothing may be written; 0: a batch may be, however large."""
+        """Return the time until a batch of any size may be written, or 0 if it may now."""
         over = self.left(rate, now_ms) - rate
         return 0 if over <= 0 else int(over * 1000 / rate) + 1
 
     def with_written(self, size_bytes: int, rate: int, now_ms: float) -> Bucket:
-        """After that."""
+        """Return the bucket with these bytes charged."""
         return Bucket(owed_bytes=self.left(rate, now_ms) + size_bytes, at_ms=now_ms)
 
 
 NO_DEBT = Bucket()
 
 
-def spare_bytes(quota: Quota, bucket: Bucket, others: Use, kept_bytes: int, now_ms: float) -> float:
+def spare_bytes(
+    quota: Quota, bucket: Bucket, others: QuotaUsage, kept_bytes: int, now_ms: float
+) -> float:
     """Return how much a member that keeps ``kept_bytes`` may write before a quota can stop it."""
     rate = share(quota.bytes_s, others)
     return min(
@@ -137,9 +148,9 @@ def read_wait_ms(bucket: Bucket, rate: int, now_ms: float) -> int:
 
 
 def rate_problem(
-    names: str, quota: Quota, bucket: Bucket, others: Use, now_ms: float
+    names: str, quota: Quota, bucket: Bucket, others: QuotaUsage, now_ms: float
 ) -> Refusal | None:
-    """Why nothing may be written now."""
+    """Return a refusal if this member has used up its share of the write rate."""
     wait_ms = bucket.wait_ms(share(quota.bytes_s, others), now_ms) if quota.bytes_s else 0
     if not wait_ms:
         return None
@@ -148,9 +159,10 @@ def rate_problem(
 
 
 def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) -> Refusal | None:
-    """Why nothing more may be written, if all members together keep so much, for so long.
+    """Return a refusal if the cluster retains as many bytes as the quota allows, or more.
 
-    At first it is only put off: a channel that moves may have counted twice.
+    At first the refusal only asks for a retry, because a channel that moves between members may be
+    counted twice. It is final once ``full_for_ms`` has reached ``SETTLED_MS``.
     """
     if not quota.bytes_kept or kept_bytes < quota.bytes_kept:
         return None
@@ -161,15 +173,18 @@ def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) 
 
 
 def consumers_problem(
-    rules: Rules, channel: Named, open_by_channel: Mapping[Named, int], others: Mapping[str, Use]
+    rules: Rules,
+    channel: Named,
+    open_by_channel: Mapping[Named, int],
+    others: Mapping[str, QuotaUsage],
 ) -> Refusal | None:
-    """Why no more may consume the channel."""
+    """Return a refusal if one more consumer of the channel would exceed a quota."""
     for names, quota in quotas_of(rules, *channel):
         if not quota.consumers:
             continue
         here = fitting(rules, names, open_by_channel)
         if here + others.get(names, NOTHING).consumers >= quota.consumers:
-            return _over(
+            return _exceeded(
                 names,
                 f"{counted(quota.consumers, 'consumer')}, and a native consumer counts once for each partition: "
                 "end some, read fewer partitions, or raise it",
@@ -178,14 +193,14 @@ def consumers_problem(
 
 
 def channels_problem(names: str, most: int) -> Refusal:
-    """There would be more than so many."""
-    return _over(
+    """Return the refusal for a channel that would exceed the quota of ``most`` channels."""
+    return _exceeded(
         names, f"{counted(most, 'channel')}, and each partition counts: delete some, or raise it"
     )
 
 
 def mode_problem(rules: Rules, name: str, mode: str) -> Refusal | None:
-    """Say why a new channel may not ask for this mode."""
+    """Return a refusal if a quota forbids a new channel to ask for this mode."""
     for names, quota in quotas_of(rules, name) if mode else ():
         if quota.modes is not None and mode not in quota.modes:
             allowed = f"only mode {' or '.join(quota.modes)}" if quota.modes else "no mode"
@@ -198,7 +213,7 @@ def mode_problem(rules: Rules, name: str, mode: str) -> Refusal | None:
 
 
 def fitting(rules: Rules, names: str, counts: Mapping[Named, int]) -> int:
-    """The sum of the counts of channels that the quota of ``names`` is about."""
+    """Add up the counts of the channels that fall under the quota of ``names``."""
     return sum(
         count
         for channel, count in counts.items()
@@ -206,7 +221,7 @@ def fitting(rules: Rules, names: str, counts: Mapping[Named, int]) -> int:
     )
 
 
-def _over(names: str, text: str) -> Refusal:
+def _exceeded(names: str, text: str) -> Refusal:
     return Refusal(
         kind=ErrorCode.INVALID,
         message=f"the quota of {names!r} is {text}",
@@ -215,5 +230,5 @@ def _over(names: str, text: str) -> Refusal:
 
 
 def limited(rules: Rules, name: str) -> Iterable[tuple[str, int]]:
-    """Quotas that bound how many channels there are beside ``name``."""
+    """Return the pattern and the limit of each quota of channels that ``name`` falls under."""
     return [(names, quota.channels) for names, quota in quotas_of(rules, name) if quota.channels]

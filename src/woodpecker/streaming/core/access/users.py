@@ -1,4 +1,4 @@
-"""Changes of who may do what: each takes the rules as they are, and gives them as they should be. Pure."""
+"""Changes to users, grants, ACLs, quotas and secrets. Each takes the rules and returns new ones."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ T = TypeVar("T")
 
 
 def check_pattern(names: str) -> str:
-    """Names of channels, as grants and quotas give them. Raises: InvalidRequest."""
+    """Validate a channel's name, or a prefix that ends in ``*``. Raises: InvalidRequest."""
     if names != "*":
         check_name(names.removesuffix("*"), "channel")
     return names
 
 
 def make_grant(right: str, names: str = "*") -> Grant:
-    """Raises: InvalidRequest: there is no such right, or no such names."""
+    """Return a grant. Raises: InvalidRequest: the permission or the pattern is invalid."""
     if right not in tuple(Right):
         raise InvalidRequest(f"right {right!r}: use {', '.join(Right)}")
     if right == Right.OPERATE and names != "*":
@@ -59,7 +59,10 @@ def make_grant(right: str, names: str = "*") -> Grant:
 def with_user(
     rules: Rules, name: str, *, certificate: str = "", grants: Sequence[Grant] = ()
 ) -> Rules:
-    """The user is there, with these grants too. Raises: InvalidRequest: too many, or another has the certificate."""
+    """Create the user if needed, and add these grants.
+
+    Raises: InvalidRequest: a limit is exceeded, or the certificate belongs to another user.
+    """
     check_user_name(name)
     if group_named(rules, name):
         raise InvalidRequest(
@@ -75,17 +78,17 @@ def with_user(
     if len(rules.users) >= MOST_USERS and name not in rules.users:
         raise InvalidRequest(f"there are {MOST_USERS} users, which is the limit")
     user = replace(user, certificate=certificate or user.certificate)
-    all_grants = _joined(f"user {name}", user.grants, grants)
-    return with_demand(_with(rules, replace(user, grants=all_grants)))
+    all_grants = _merged_grants(f"user {name}", user.grants, grants)
+    return with_demand(_put_user(rules, replace(user, grants=all_grants)))
 
 
 def with_demand(rules: Rules) -> Rules:
-    """Demand logins from now on, which also ends the hold of a recovery."""
+    """Require logins from now on, which also lifts a repair's hold on them."""
     return replace(rules, demands_secret=True, hold=None)
 
 
 def reopened(rules: Rules) -> Rules:
-    """Withdraw a demand that a recovery has made as a precaution [C601]. Raises: InvalidRequest."""
+    """Stop requiring logins, if a repair did so as a precaution [C601]. Raises: InvalidRequest."""
     if not rules.is_open and rules.hold is not LoginHold.UNKNOWN:
         raise InvalidRequest(
             "this service has been told to demand logins, which cannot be undone: give its clients "
@@ -95,7 +98,10 @@ def reopened(rules: Rules) -> Rules:
 
 
 def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
-    """One key more, stored so that neither it nor a proof can be made of it. Raises: NotFound, InvalidRequest."""
+    """Add a key to a user. Raises: NotFound, InvalidRequest.
+
+    Only SCRAM verifiers are stored, from which neither the key nor a login can be derived.
+    """
     user = _user(rules, name)
     if len(user.keys) >= MOST_KEYS:
         numbers = " and ".join(str(known.number) for known in user.keys)
@@ -110,18 +116,18 @@ def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
         sha256=stored_of(salted(key.encode(), salt, "sha256"), "sha256"),
         sha512=stored_of(salted(key.encode(), salt, "sha512"), "sha512"),
     )
-    return _with(
+    return _put_user(
         rules, replace(user, salt=salt, keys=(*user.keys, made), next_key=user.next_key + 1)
     )
 
 
 def without_key(rules: Rules, name: str, number: int) -> Rules:
-    """Raises: NotFound."""
+    """Remove one of a user's keys. Raises: NotFound."""
     user = _user(rules, name)
     left = tuple(key for key in user.keys if key.number != number)
     if left == user.keys:
         raise NotFound(f"user {name} has no key {number}; `woodpecker user list` shows them")
-    return _with(rules, replace(user, keys=left))
+    return _put_user(rules, replace(user, keys=left))
 
 
 def make_password(mechanism: str, salt: bytes, salted_password: bytes, iterations: int) -> Password:
@@ -142,7 +148,7 @@ def with_password(rules: Rules, name: str, password: Password) -> Rules:
     rules = with_user(rules, name)
     user = rules.users[name]
     passwords = _sorted({one.mechanism: one for one in (*user.passwords, password)})
-    return _with(rules, replace(user, passwords=tuple(passwords.values())))
+    return _put_user(rules, replace(user, passwords=tuple(passwords.values())))
 
 
 def with_plain_password(rules: Rules, name: str, text: str, new_salt: bytes) -> Rules:
@@ -152,7 +158,7 @@ def with_plain_password(rules: Rules, name: str, text: str, new_salt: bytes) -> 
     """
     rules = with_user(rules, name)
     salt = rules.users[name].salt or new_salt
-    rules = _with(rules, replace(rules.users[name], salt=salt))
+    rules = _put_user(rules, replace(rules.users[name], salt=salt))
     for mechanism, hash_name in HASHES.items():
         made = make_password(mechanism, salt, salted(text.encode(), salt, hash_name), ITERATIONS)
         rules = with_password(rules, name, made)
@@ -167,7 +173,7 @@ def without_passwords(rules: Rules, name: str, mechanisms: Collection[str] = HAS
     left = tuple(one for one in user.passwords if one.mechanism not in mechanisms)
     if not (left or user.keys or user.certificate or user.grants):
         return without_user(rules, name)
-    return _with(rules, replace(user, passwords=left))
+    return _put_user(rules, replace(user, passwords=left))
 
 
 def with_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
@@ -188,7 +194,7 @@ def without_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
 
 
 def without_user(rules: Rules, name: str) -> Rules:
-    """Raises: NotFound."""
+    """Remove a user. Raises: NotFound."""
     _user(rules, name)
     return replace(rules, users={n: user for n, user in rules.users.items() if n != name})
 
@@ -211,9 +217,11 @@ def group_named(rules: Rules, name: str) -> str:
 def granted(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
     """Add grants to a user or to ``Group:NAME``. Raises: NotFound, InvalidRequest: too many."""
     if group := group_named(rules, name):
-        return _with_group(rules, group, _joined(name, rules.groups.get(group, ()), grants))
+        return _with_group(rules, group, _merged_grants(name, rules.groups.get(group, ()), grants))
     user = _user(rules, name)
-    return _with(rules, replace(user, grants=_joined(f"user {name}", user.grants, grants)))
+    return _put_user(
+        rules, replace(user, grants=_merged_grants(f"user {name}", user.grants, grants))
+    )
 
 
 def revoked(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
@@ -230,7 +238,7 @@ def revoked(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
     left = tuple(grant for grant in held if grant not in grants)
     if group:
         return _with_group(rules, group, left)
-    return _with(rules, replace(rules.users[name], grants=left))
+    return _put_user(rules, replace(rules.users[name], grants=left))
 
 
 def _with_group(rules: Rules, group: str, grants: tuple[Grant, ...]) -> Rules:
@@ -241,7 +249,7 @@ def _with_group(rules: Rules, group: str, grants: tuple[Grant, ...]) -> Rules:
 
 
 def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:
-    """The quota of these names is that; one without any limit is none. Raises: InvalidRequest."""
+    """Set the quota of a pattern, or remove it if it has no limits. Raises: InvalidRequest."""
     check_pattern(names)
     quotas = {**rules.quotas, names: quota}
     if quota == NO_QUOTA:
@@ -250,7 +258,10 @@ def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:
 
 
 def with_secret(rules: Rules, secret: str) -> Rules:
-    """The cluster's newest secret is this one; older ones go on counting. Raises: InvalidRequest: too many."""
+    """Begin a rotation of the cluster's secret, during which older secrets stay valid.
+
+    Raises: InvalidRequest: too many secrets are valid already.
+    """
     if secret in rules.secrets:
         return rules
     if len(rules.secrets) >= MOST_SECRETS:
@@ -259,7 +270,7 @@ def with_secret(rules: Rules, secret: str) -> Rules:
 
 
 def with_newest_secret(rules: Rules) -> Rules:
-    """Older secrets count no longer."""
+    """End a rotation, so that only the newest secret is valid."""
     return replace(rules, secrets=rules.secrets[:1])
 
 
@@ -285,7 +296,9 @@ def _user(rules: Rules, name: str) -> User:
     return rules.users[name]
 
 
-def _joined(holder: str, held: Sequence[Grant], grants: Sequence[Grant]) -> tuple[Grant, ...]:
+def _merged_grants(
+    holder: str, held: Sequence[Grant], grants: Sequence[Grant]
+) -> tuple[Grant, ...]:
     found = tuple(sorted({*held, *grants}))
     if len(found) > MOST_GRANTS:
         raise InvalidRequest(
@@ -295,7 +308,7 @@ def _joined(holder: str, held: Sequence[Grant], grants: Sequence[Grant]) -> tupl
     return found
 
 
-def _with(rules: Rules, user: User) -> Rules:
+def _put_user(rules: Rules, user: User) -> Rules:
     return replace(rules, users=_sorted({**rules.users, user.name: user}))
 
 

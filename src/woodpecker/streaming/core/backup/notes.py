@@ -1,20 +1,27 @@
-"""What the bucket remembers about a service, and what follows from that once its metadata is old.
+"""The rules for the service's notes, which keep outdated metadata from undoing a safety setting.
 
-- [C600] The bucket notes whether logins are demanded. A demand is final. The note that a service is
-  open is believed only if the newest stamp has a mark. Stamps pass that on, except those of older
-  versions, which note nothing.
-- [C601] Open rules are closed if a demand is noted or remembered, or if the metadata is old and
-  nothing shows that the service was open. Only in the last case can an operator open them again.
-- [C602] The ids of the cluster and its brokers, the default retention and the splits are noted from
-  metadata that has passed a check of the stamps. A repair brings them back.
-- [C603] A repair removes a default retention that no current note confirms. A topic whose age
-  differs from the resulting default keeps its age, and no longer follows the default.
-- [C1011] The first demand for logins is noted before it is stored, and refused if that fails.
-- [C1012] A change that takes access away is confirmed only once a note says what is still allowed.
-  A note is deleted only by a process that has listed it before it read the rules for its own.
-- [C1013] A repair keeps only the access that all those notes allow. Without a note, it leaves a
-  service with users stopped until the operator has confirmed them.
-- [C1014] A topic's protection is confirmed only once it is noted, and a repair brings it back.
+Metadata can be restored from an old copy, or be lost. It could then admit a revoked user, or expire
+messages too early. So the service also writes these settings to the bucket, as small objects called
+notes, and a repair trusts whichever of the two is stricter.
+
+- [C600] A note records whether logins are required. Once required, they stay so. A note that the
+  service is open counts only if the newest stamp is marked as keeping notes. Each stamp inherits
+  that mark, except the stamps of older versions, which write no notes.
+- [C601] If a note or a process's memory shows that logins were ever required, the metadata must not
+  allow anonymous clients. Neither may old metadata, unless something shows that the service was
+  open. Only in this second case can an operator open the service again.
+- [C602] A note has the ids of the cluster and its brokers, the default retention and the splits. It
+  is written only from metadata that the stamps show to be current. A repair restores these values.
+- [C603] A repair removes a default retention that no current note confirms. A topic whose retention
+  differs from the resulting default keeps its own, and no longer follows the default.
+- [C1011] When logins are first required, the note is written before the metadata. If the note
+  cannot be written, the change is refused.
+- [C1012] A change that takes access away is confirmed only once a note lists the access that
+  remains. A process deletes only the notes that it listed before it read the rules for its own
+  note.
+- [C1013] A repair keeps only the access that all those notes allow. If there is no note, a service
+  with users stays stopped until the operator has confirmed the users.
+- [C1014] A topic's protection is confirmed only once it has a note, and a repair restores it.
 """
 
 from __future__ import annotations
@@ -37,7 +44,7 @@ from woodpecker.streaming.core.splits.layout import Split
 # The notes lie among the stamps, so that one listing finds both.
 DEMANDED, OPEN = f"{PREFIX}note-logins-demanded", f"{PREFIX}note-logins-open"
 ACCESS = f"{PREFIX}note-access-"
-# There can be many of these, so they lie apart.
+# There can be a note for every topic, so these stay out of the listing of the stamps.
 PROTECTED = "protected/"
 _SETTINGS = re.compile(rf"{PREFIX}note-settings-[0-9]{{20}}-[0-9a-f]{{32}}")
 
@@ -45,7 +52,7 @@ T = TypeVar("T")
 
 
 class Logins(Enum):
-    """What is known about a service apart from its metadata."""
+    """Whether a service requires logins, according to evidence outside its metadata."""
 
     DEMANDED = auto()
     OPEN = auto()
@@ -54,7 +61,7 @@ class Logins(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettingsNote:
-    """The records that no log shows. The brokers have no addresses here.
+    """The settings that cannot be rebuilt from any log. The brokers have no addresses here.
 
     ``splits`` stands in for the origins that versions before 0.4.0 did not store [C454].
     """
@@ -66,7 +73,7 @@ class SettingsNote:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessNote:
-    """What the rules allow and deny. It holds nothing with which anybody could log in.
+    """The access that the rules allow and deny. It has only digests, so it leaks no login.
 
     Attributes:
         permits: a digest of each user, credential, grant, secret, and ACL that allows something.
@@ -77,7 +84,7 @@ class AccessNote:
 
 
 def are_current(keys: Iterable[str]) -> bool:
-    """Return whether the notes in a listing have kept up with its stamps."""
+    """Return whether the writer of the newest stamp in a listing also wrote notes."""
     stamps = stamps_in(keys)
     return not stamps or keeps_notes(max(stamps))
 
@@ -90,14 +97,14 @@ def logins_in(keys: Collection[str]) -> Logins:
 
 
 def logins_of(rules: Rules) -> Logins:
-    """Return what current rules say about logins."""
+    """Return whether the rules require logins. A mere precaution counts as unknown."""
     if rules.is_open:
         return Logins.OPEN
     return Logins.UNKNOWN if rules.hold is LoginHold.UNKNOWN else Logins.DEMANDED
 
 
 def safe_rules(rules: Rules, known: Logins, *, is_old: bool) -> Rules:
-    """Return rules that admit nobody without a login whom the service may have refused [C601]."""
+    """Require logins if the service may have required them before the metadata was lost [C601]."""
     if known is Logins.DEMANDED and logins_of(rules) is not Logins.DEMANDED:
         return replace(rules, demands_secret=True, hold=LoginHold.USERS_LOST)
     if known is Logins.UNKNOWN and is_old and rules.is_open:
@@ -118,8 +125,8 @@ def access_of(rules: Rules) -> AccessNote:
         permits.add(permit)
         return True
 
-    _filtered(rules, collect)
-    return _note(permits, (acl for acl in rules.acls if acl.is_deny))
+    _with_valid_permits(rules, collect)
+    return _access_note(permits, (acl for acl in rules.acls if acl.is_deny))
 
 
 def takes_away(before: Rules, after: Rules) -> bool:
@@ -129,35 +136,38 @@ def takes_away(before: Rules, after: Rules) -> bool:
 
 
 def strictest(notes: Sequence[AccessNote]) -> AccessNote:
-    """Return what all notes allow, and what any denies. At least one is not outdated [C1012]."""
+    """Return what all notes allow, and what any note denies.
+
+    The result is safe because at least one of the notes is current [C1012].
+    """
     permits = set(notes[0].permits).intersection(*(one.permits for one in notes))
-    return _note(permits, (acl for one in notes for acl in one.denials))
+    return _access_note(permits, (acl for one in notes for acl in one.denials))
 
 
 def amended(noted: AccessNote, before: Rules, after: Rules) -> AccessNote:
-    """Apply a change of old rules to a note, which knows more than they do."""
+    """Apply the change from ``before`` to ``after`` to a note that is newer than both."""
     old, new = access_of(before), access_of(after)
-    permits = _patched(noted.permits, old.permits, new.permits)
-    return _note(permits, _patched(noted.denials, old.denials, new.denials))
+    permits = _apply_difference(noted.permits, old.permits, new.permits)
+    return _access_note(permits, _apply_difference(noted.denials, old.denials, new.denials))
 
 
 def within(rules: Rules, noted: AccessNote) -> Rules:
-    """Return old rules without the access that has been taken away since [C1013]."""
-    kept = _filtered(rules, frozenset(noted.permits).__contains__)
+    """Return outdated rules without the access that the note no longer allows [C1013]."""
+    kept = _with_valid_permits(rules, frozenset(noted.permits).__contains__)
     if not set(noted.denials) <= set(kept.acls):
         kept = replace(kept, acls=tuple(sorted({*kept.acls, *noted.denials})))
     return kept if rules.is_open or not kept.is_open else replace(kept, demands_secret=True)
 
 
-def _patched(found: Iterable[T], old: Iterable[T], new: Iterable[T]) -> set[T]:
+def _apply_difference(found: Iterable[T], old: Iterable[T], new: Iterable[T]) -> set[T]:
     return (set(found) - (set(old) - set(new))) | (set(new) - set(old))
 
 
-def _note(permits: Iterable[str], denials: Iterable[Acl]) -> AccessNote:
+def _access_note(permits: Iterable[str], denials: Iterable[Acl]) -> AccessNote:
     return AccessNote(permits=tuple(sorted(permits)), denials=tuple(sorted(set(denials))))
 
 
-def _filtered(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
+def _with_valid_permits(rules: Rules, is_valid: Callable[[str], bool]) -> Rules:
     """Return the rules with only the valid permits. What goes into a digest is a stored format."""
 
     def has(*parts: str) -> bool:
@@ -230,7 +240,10 @@ def safe_defaults(noted: SettingsNote, keys: Iterable[str]) -> TopicDefaults:
 
 
 def keeping_age(topic: VchannelRecord, defaults: TopicDefaults) -> VchannelRecord:
-    """Return a record whose age the default does not change. It may have been pinned [C603]."""
+    """Return the topic with its retention pinned, if the default would change it [C603].
+
+    The old metadata cannot show whether an operator has pinned the retention since.
+    """
     default_ms = FOREVER if defaults.retention_ms is None else defaults.retention_ms
     if not is_outdated(topic.attributes, default_ms):
         return topic

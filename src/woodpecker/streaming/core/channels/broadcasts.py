@@ -1,15 +1,18 @@
-"""Broadcasts: one record of several channels, once on each of them. Pure.
+"""Broadcasts: one message that is appended exactly once to each of several channels.
 
-Order of a broadcast, each step decided by effect and safe to repeat: locks -> an id, listed as unfinished in
-the counters -> the caller's key -> the record, PENDING: from here on it will finish -> one control batch for
-each target -> the results, DONE -> the id is no longer listed -> locks freed.
+A broadcast is a sequence of idempotent steps, so a new coordinator can finish it after a crash:
 
-- [C25] An id is listed before anything bears it, so none below the lowest one listed (the **floor**) can still
-  begin; logs refuse what is below the floor that they were told of, and repeats above it.
-- [C26] A coordinator writes its epoch into the counters before it looks for what is unfinished: an older one can
-  take no id afterwards. So what the new one finds is all there is, and locks made from it are all there are. (Else two
-  broadcasts that share a resource get different orders on different logs.)
-- A listed id without a record gets a tombstone: whoever wanted to begin under it finds that out.
+1. Take the locks, and an id, which the counters list as unfinished.
+2. Store the caller's key, and then the record as PENDING. From here on, the broadcast will finish.
+3. Append one control batch to each target.
+4. Store the results as DONE, remove the id from the counters, and release the locks.
+
+- [C25] An id is listed before it is used, so no broadcast below the lowest listed id, the *floor*,
+  can still begin. A log refuses ids below the floor that it knows, and skips repeats above it.
+- [C26] A new coordinator fences older ones by writing its epoch into the counters, and only then
+  looks for unfinished broadcasts. So it finds them all, and can rebuild all locks. Otherwise two
+  broadcasts that share a resource could have different orders in different logs.
+- A listed id without a record gets a tombstone, so that a late attempt to begin it fails.
 - [C825] Barriers, and broadcasts that share a resource, reach each partition in the order of their ids. From
   feature level 10 on, that replaces the locks, so all their other steps overlap.
 - [C890] A repeat of a key goes to the channels that have replaced its targets. It is a new broadcast
@@ -50,14 +53,14 @@ class Deposed(Exception):
 
 
 def fenced(counters: Counters, epoch: int) -> Counters:
-    """The counters once this coordinator is the only one that takes ids. Raises: Deposed."""
+    """Return the counters with older coordinators fenced off. Raises: Deposed."""
     if counters.epoch > epoch:
         raise Deposed
     return replace(counters, epoch=epoch)
 
 
 def listed(counters: Counters, epoch: int) -> Counters:
-    """The counters with one more id, ``counters.next_broadcast``, unfinished. Raises: Deposed."""
+    """Return the counters with ``next_broadcast`` taken and unfinished. Raises: Deposed."""
     if counters.epoch != epoch:
         raise Deposed
     number = counters.next_broadcast
@@ -65,7 +68,7 @@ def listed(counters: Counters, epoch: int) -> Counters:
 
 
 def ended(counters: Counters, number: int) -> Counters:
-    """The counters once a broadcast has ended, whoever says so."""
+    """Return the counters without a finished broadcast. Any coordinator may store this."""
     left = tuple(other for other in counters.unfinished if other != number)
     return replace(counters, unfinished=left)
 
@@ -81,7 +84,7 @@ def is_finished(counters: Counters, number: int) -> bool:
 
 
 def tombstone(number: int) -> BroadcastRecord:
-    """In the place of a record that was never written."""
+    """Return the record for an id whose broadcast never began."""
     return BroadcastRecord(
         id=number,
         key="",
@@ -93,12 +96,12 @@ def tombstone(number: int) -> BroadcastRecord:
 
 
 def is_tombstone(record: BroadcastRecord) -> bool:
-    """Whether nothing was ever appended under its id, nor will be."""
+    """Whether nothing was appended under the record's id, and nothing ever will be."""
     return record.reason == NEVER_BEGUN
 
 
 def missing(record: BroadcastRecord) -> Sequence[tuple[str, int]]:
-    """Targets (channel, vcid) without a result."""
+    """Return the channel and vcid of each target that has no result yet."""
     known = {result.channel for result in record.results}
     return [target for target in record.targets if target[0] not in known]
 
@@ -234,12 +237,12 @@ def sendable(waiting: Iterable[AnyDue]) -> list[AnyDue]:
     Any beginning of the result may be sent too.
     """
     found: list[AnyDue] = []
-    held: set[str] = set()
+    blocked: set[str] = set()
     for one in waiting:
-        if one.is_ready and held.isdisjoint(one.orders):
+        if one.is_ready and blocked.isdisjoint(one.orders):
             found.append(one)
         else:
-            held |= one.orders
+            blocked |= one.orders
     return found
 
 
@@ -257,9 +260,10 @@ def with_expiry(new: BroadcastExpiry, before: BroadcastExpiry | None) -> Broadca
 def settled(
     before: BroadcastRecord, results: Iterable[BroadcastResult], faults: Mapping[str, str]
 ) -> BroadcastRecord:
-    """The record after all targets were tried: DONE, or PARKED with what does not heal by itself.
+    """Return the record after all targets were tried: PARKED if any has a fault, or else DONE.
 
-    ``faults``: why, by channel. A record that is DONE stays as it is.
+    ``faults`` gives, by channel, each error that a retry would not fix. A record that is DONE does
+    not change.
     """
     if before.state is BroadcastState.DONE:
         return before
@@ -278,7 +282,7 @@ def settled(
 
 
 def resumed(before: BroadcastRecord, *, skip: bool) -> BroadcastRecord:
-    """A parked record once a person has decided: tried again, or done without what is missing."""
+    """Return a parked record that an operator has resumed, or finished with ``skip``."""
     if before.state is not BroadcastState.PARKED:
         return before
     if not skip:
@@ -289,34 +293,34 @@ def resumed(before: BroadcastRecord, *, skip: bool) -> BroadcastRecord:
 
 
 class Locks:
-    """Who may go on with which resources. A broadcast waits until it is first in the line of each of its own.
+    """FIFO locks on resources. A broadcast proceeds once it is first in the queue of each.
 
-    It joins all its lines in one step, so nobody ever waits in a circle, and those that share a resource go in
-    one order.
+    A broadcast joins all its queues in one step. That rules out deadlock, and gives broadcasts that
+    share a resource one order.
     """
 
     def __init__(self) -> None:
-        self._lines: dict[str, list[int]] = {}
+        self._queues: dict[str, list[int]] = {}
         self._wanted: dict[int, tuple[str, ...]] = {}
 
     def join(self, ticket: int, resources: Iterable[str]) -> None:
-        """Stand in line for these."""
+        """Queue a ticket for all these resources."""
         assert ticket not in self._wanted
         self._wanted[ticket] = tuple(sorted(set(resources)))
         for name in self._wanted[ticket]:
-            self._lines.setdefault(name, []).append(ticket)
+            self._queues.setdefault(name, []).append(ticket)
 
     def may_go(self, ticket: int) -> bool:
-        """Whether it is first everywhere."""
-        return all(self._lines[name][0] == ticket for name in self._wanted[ticket])
+        """Whether the ticket is first in all its queues."""
+        return all(self._queues[name][0] == ticket for name in self._wanted[ticket])
 
     def leave(self, ticket: int) -> None:
-        """Give all places up."""
+        """Remove the ticket from all its queues, which releases its locks."""
         for name in self._wanted.pop(ticket, ()):
-            line = self._lines[name]
-            line.remove(ticket)
-            if not line:
-                del self._lines[name]
+            queue = self._queues[name]
+            queue.remove(ticket)
+            if not queue:
+                del self._queues[name]
 
     def __len__(self) -> int:
         return len(self._wanted)

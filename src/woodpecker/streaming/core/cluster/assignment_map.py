@@ -1,11 +1,13 @@
-"""The map of who owns which pchannel: what coordinators push, and what clients make of it (pure).
+"""The map from pchannels to their owners, which the coordinator pushes to clients.
 
-Maps are values. The coordinator publishes one after another, and says of each what has changed since the
-one before and the digest of the whole; a client that reaches another digest asks for the whole again.
-The digest is the XOR of the digests of all entries, so a change costs what changed, not what is there.
+A map is immutable. The coordinator sends each version as a delta against the previous one, with a
+digest of the whole map. A client that computes another digest asks for the whole map again. The
+digest is an incremental hash, the XOR of the entries' digests, so the cost of updating it depends
+only on the size of the delta.
 
 [C208] The map also carries the splits of logs. It shows a leader as serving only together with all
-splits which that leader knows, so a client never takes it for the leader of a partition that has left.
+splits which that leader knows, so a client never takes it for the leader of a partition that has
+left.
 """
 
 from __future__ import annotations
@@ -23,7 +25,12 @@ NO_VERSION = MapVersion(epoch=0, counter=0)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AssignmentMap:
-    """One version of the map. ``entries``: by pchannel, never changed. ``checksum``: the digest as a number."""
+    """One version of the map.
+
+    Attributes:
+        entries: keyed by pchannel. Do not modify it.
+        checksum: the digest as a number.
+    """
 
     version: MapVersion = NO_VERSION
     entries: Mapping[str, MapEntry]
@@ -32,7 +39,7 @@ class AssignmentMap:
 
     @property
     def digest(self) -> str:
-        """Of the whole map: 32 hex digits."""
+        """The digest of the whole map, as 32 hex digits."""
         return f"{self.checksum:032x}"
 
     def changed(
@@ -61,7 +68,7 @@ class AssignmentMap:
         return AssignmentMap(version=version, entries=after, checksum=checksum, holders=holders)
 
     def whole(self) -> MapChange:
-        """All of it, as a frame."""
+        """Return a frame with the whole map."""
         entries = tuple(self.entries.values())
         return MapChange(
             version=self.version,
@@ -71,7 +78,7 @@ class AssignmentMap:
         )
 
     def since(self, before: AssignmentMap) -> MapChange:
-        """What leads from ``before`` to this one, as a frame."""
+        """Return a frame with the delta from ``before`` to this version."""
         return MapChange(
             version=self.version,
             entries=tuple(e for n, e in self.entries.items() if before.entries.get(n) != e),
@@ -86,9 +93,9 @@ EMPTY_MAP = AssignmentMap(entries={})
 
 
 def applied(before: AssignmentMap, change: MapChange) -> AssignmentMap | None:
-    """What a receiver has after a frame; None: the frames do not fit together, ask for the whole map.
+    """Return the map after a frame, or None if the receiver must ask for the whole map.
 
-    What is not newer changes nothing.
+    A frame that is not newer than ``before`` changes nothing.
     """
     if change.version <= before.version:
         return before
@@ -102,7 +109,7 @@ def applied(before: AssignmentMap, change: MapChange) -> AssignmentMap | None:
 
 
 def _digest(entry: MapEntry) -> int:
-    """Of one entry; other implementations need the same: see docs/reference/other-languages.md."""
+    """Hash one entry, as every other client must too (docs/reference/other-languages.md)."""
     fields = (entry.pchannel, str(entry.term), entry.node, entry.incarnation, entry.address)
     text = "\0".join((*fields, "1" if entry.serving else "0"))
     return int.from_bytes(blake2b(text.encode(), digest_size=DIGEST_BYTES).digest(), "big")

@@ -1,8 +1,9 @@
-"""Which node gets a pchannel that has no leader. Pure, deterministic.
+"""Chooses the least loaded node for a pchannel that has no leader.
 
-A node's score is 0.5 of its bytes/s, 0.3 of its memory and 0.2 of its number of pchannels, each relative to
-the mean of all nodes; a mean that is next to nothing counts as ``SMALL``, so that idle pchannels are spread by
-their number. Ties go to the zone with less load, and then to the smaller id.
+A node's score is a weighted sum of its throughput, its memory and its number of pchannels, each
+divided by the mean of all nodes. A mean counts as at least ``SMALL``, so that noise does not decide
+and idle pchannels are spread by their number. Ties go to the zone with less load, and then to the
+smaller id, so the choice is deterministic.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ NO_ZONES: Mapping[str, str] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelLoad:
-    """Of a pchannel, or the sum of several. ``bytes_s`` includes the load of requests."""
+    """The load of one pchannel, or of several. ``bytes_s`` includes the load of requests."""
 
     bytes_s: float = 0.0
     memory_bytes: int = 0
@@ -38,14 +39,17 @@ SMALL = PchannelLoad(bytes_s=64 * 1024, memory_bytes=16 << 20)  # of a node
 
 
 def total(loads: Mapping[str, PchannelLoad]) -> PchannelLoad:
-    """The sum."""
+    """Return the sum of the loads."""
     return sum(loads.values(), NOTHING)
 
 
 def lightest(
     nodes: Mapping[str, PchannelLoad], fit: Collection[str], zones: Mapping[str, str] = NO_ZONES
 ) -> str | None:
-    """The fit node with the lowest score; None: none is fit. ``nodes``: the total of each."""
+    """Return the node in ``fit`` with the lowest score, or None if ``fit`` is empty.
+
+    ``nodes`` has the total load of each node.
+    """
     scores = _Scores(nodes)
     by_zone: dict[str | None, float] = defaultdict(float)
     for node, load in nodes.items():

@@ -1,7 +1,9 @@
 """What a service's requests to its bucket cost, and how its logs share a limit on that cost.
 
-Each node measures its own requests, and the coordinator tells it about those of the others. The
-node then spaces the blocks of its logs. All sums are dollars a month at the present rate.
+Each node measures the cost of its own requests, and learns that of the other nodes from the
+coordinator. The limit is divided among the logs by max-min fairness, and each node spaces the
+blocks of its logs so that they stay within their shares. All costs are in dollars a month at the
+present rate.
 """
 
 from __future__ import annotations
@@ -66,28 +68,29 @@ def combined(bills: Iterable[Bill | None]) -> Bill | None:
         other=sum(bill.other for bill in found),
         limit=max(bill.limit for bill in found),
         pchannels=[name for bill in found for name in bill.pchannels or [""] * len(bill.blocks)],
-        cycle_ms=usual_cycle_ms(bill.cycle_ms for bill in found),
+        cycle_ms=median_of_known(bill.cycle_ms for bill in found),
         interval_ms=max(bill.interval_ms for bill in found),
         saved=sum(bill.saved for bill in found),
         put_ms=max(bill.put_ms for bill in found),
     )
 
 
-def usual_cycle_ms(cycles_ms: Iterable[float]) -> float:
-    """Return the median of the known cycles, so that one slow log does not slow the others."""
-    known = sorted(filter(None, cycles_ms))
+def median_of_known(times_ms: Iterable[float]) -> float:
+    """Return the median of the times that are not 0, so that one slow log sets no pace."""
+    known = sorted(filter(None, times_ms))
     return known[(len(known) - 1) // 2] if known else 0.0
 
 
 def usual_put_ms(times_ms: Sequence[float]) -> float:
     """Return the median of recent PUTs, or 0 for a single one, which says little about a bucket."""
-    return usual_cycle_ms(times_ms) if len(times_ms) > 1 else 0.0
+    return median_of_known(times_ms) if len(times_ms) > 1 else 0.0
 
 
 def share(limit: float, other: float, rivals: Sequence[float]) -> float:
     """Return what one log may spend on blocks, where ``rivals`` is what each other log spends.
 
-    Logs that need less than an equal share keep what they need, and the others split the rest.
+    This is water-filling: logs that need less than an equal share keep what they need, and the
+    other logs split the rest.
     """
     left = max(limit - other, limit * LEAST_PART_FOR_BLOCKS)
     sharing = len(rivals) + 1

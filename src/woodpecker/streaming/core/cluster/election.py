@@ -1,9 +1,11 @@
-"""Who decides: the record that candidates compete for, and for how long its holder may (pure).
+"""The election of the coordinator, by a lease on one record that changes by compare-and-swap.
 
-A candidate takes the record over when it has seen it stand still for a ttl, on its own clock, when its
-holder has left it, or when nobody listens at the holder's address or hears it (``hearing.py``). The holder stops
-deciding when its newest proven beat is older than half a ttl, so two hardly ever decide at once; should they, it is
-harmless: every decision is a compare-and-swap.
+The holder renews the lease with heartbeats. A candidate takes the record over in three cases: it
+has seen no heartbeat for a TTL on its own clock, the holder has resigned, or the holder is
+unreachable (``reachability.py``).
+
+The holder stops deciding when its newest confirmed heartbeat is older than half a TTL, so two
+coordinators rarely decide at once. Even that is safe, because every decision is a compare-and-swap.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ REFUSALS = 2
 
 
 def is_free(record: CoordinatorRecord | None, sighting: Sighting | None, ttl_ms: float) -> bool:
-    """Whether a candidate that has seen the record so may stand."""
+    """Whether the lease has no holder, or has expired on this candidate's clock."""
     if record is None or record.holder == NOBODY:
         return True
     return sighting is not None and sighting.silent_ms >= max(ttl_ms, record.ttl_ms)
@@ -35,36 +37,41 @@ def may_stand_early(
     since_early_ms: float,
     ttl_ms: float,
 ) -> bool:
-    """Whether a candidate may stand before the record has stood still for a ttl.
+    """Whether a candidate may take over from an unreachable holder before the lease expires.
 
-    The holder's address has refused so many connections in a row, or nobody hears it (the rest as in
-    ``hearing.is_lost``). Once a session: two that refuse each other would else depose each other for ever.
+    A candidate does so at most once in a TTL. Otherwise two candidates that cannot reach each other
+    would depose each other for ever.
+
+    Args:
+        refusals: how many connections in a row the holder's address has refused.
+        silent_ms, words: as in ``reachability.is_lost``.
+        since_early_ms: the time since this candidate last stood early.
     """
     is_gone = refusals >= REFUSALS or is_lost(silent_ms, words)
     return is_gone and since_early_ms >= ttl_ms
 
 
 def elected(before: CoordinatorRecord | None, holder: str, address: str) -> CoordinatorRecord:
-    """The record of a new holder: the epoch grows with every change."""
+    """Return the record of a new holder, which has the next epoch."""
     epoch = 0 if before is None else before.epoch
     return CoordinatorRecord(epoch=epoch + 1, holder=holder, address=address, features_max=LEVEL)
 
 
 def beaten(record: CoordinatorRecord, ttl_ms: int = 0) -> CoordinatorRecord:
-    """The record with its next beat. ``ttl_ms``: for how long it may stand still."""
+    """Return the record with its next heartbeat, which renews the lease for ``ttl_ms``."""
     return replace(record, beat=record.beat + 1, ttl_ms=ttl_ms)
 
 
 def abdicated(record: CoordinatorRecord) -> CoordinatorRecord:
-    """What a holder leaves behind that stops in good order: nobody needs to wait."""
+    """Return the record of a holder that resigns, so that no candidate waits for the TTL."""
     return replace(record, holder=NOBODY, beat=record.beat + 1)
 
 
 def is_uncontested(heard: int, nodes: int) -> bool:
-    """Return whether so many nodes report to a coordinator that it would learn of a successor."""
+    """Whether a majority of the nodes report to a coordinator, so it would learn of a rival."""
     return 2 * heard > nodes
 
 
 def may_decide(proof_age_ms: float, ttl_ms: float) -> bool:
-    """Whether the holder's newest beat is young enough for decisions."""
+    """Whether the holder's newest confirmed heartbeat is recent enough for it to decide."""
     return proof_age_ms < ttl_ms / 2

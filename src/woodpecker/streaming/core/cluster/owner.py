@@ -1,12 +1,15 @@
-"""A pchannel on a node: (wish, actual), and one step function that moves actual towards the newest wish.
+"""The state machine that opens and closes one pchannel on a node.
 
-IDLE -> OPENING -> REPLAYING -> SERVING -> CLOSING -> CLOSED, or FAILED. The driver
-runs one task per pchannel: it carries out the effects of a step, one after another, and tells
-their outcome as the next event. Orders may come at any time. After ``Stop`` the driver answers ``Stopped``
-once nothing of the old life is left; what was under way before then is not reported any more.
+It reconciles the actual state with the coordinator's newest order, which may arrive at any time:
 
-[C24] The log is opened with the claim (term, life), and the manifest refuses a smaller one. (A late order of an old term would
-take the log back from its successor.)
+IDLE -> OPENING -> REPLAYING -> SERVING -> CLOSING -> CLOSED or FAILED
+
+One pass through these states is a *life*. The driver runs one task for each pchannel, which carries
+out the effect of a step and reports its outcome as the next event. After ``Stop``, the driver drops
+the outcomes of earlier effects, and reports ``Stopped`` once nothing of that life is left.
+
+[C24] The log is opened with the claim (term, life) as a fencing token, and the manifest refuses a
+smaller claim. Otherwise a late order of an old term would take the log back from its successor.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from woodpecker.base.lazy_dataclasses import dataclass
 
 
 class State(StrEnum):
-    """What is there now."""
+    """The actual state of a pchannel on this node."""
 
     IDLE = "idle"
     OPENING = "opening"  # record read, writer being opened
@@ -48,13 +51,13 @@ WRITER_ENDED = "its writer ended"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnerState:
-    """State of one pchannel on one node.
+    """The state of one pchannel on one node.
 
     Attributes:
-        term: of the present or last life; 0: none.
-        wanted: newest term that anybody asked for, assign or release.
-        is_wanted: that order was an assign.
-        reopened_ms: monotonic times of re-openings under ``term``, the last minute's.
+        term: the term of the present or last life, or 0 if there was none.
+        wanted: the highest term of any order, whether to assign or to release.
+        is_wanted: whether that order was to assign.
+        reopened_ms: the monotonic times of the last minute's reopenings under ``term``.
     """
 
     state: State = State.IDLE
@@ -71,21 +74,29 @@ class OwnerState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AssignAsked:
-    """The coordinator wants it served here at this term."""
+    """The coordinator orders this node to serve the pchannel in this term."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseAsked:
-    """Not here, at or below this term. Also: a newer term - 1 was seen anywhere."""
+    """This node must not serve in this term or an earlier one.
+
+    This follows from an order, or from seeing the next term anywhere.
+    """
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordRead:
-    """``p/<name>``, read linearizably: (term, node, incarnation) is ours, or not; ``term`` is its; 0: none."""
+    """The result of a linearizable read of the pchannel's record.
+
+    Attributes:
+        is_mine: whether the record names this term, node and incarnation.
+        term: the record's term, or 0 if it has none.
+    """
 
     is_mine: bool
     term: int
@@ -93,29 +104,32 @@ class RecordRead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriterOpened:
-    """The log is ours: the claim stands, everybody else is fenced."""
+    """The manifest has accepted the claim, and all earlier writers are fenced."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClaimRefused:
-    """The manifest holds a larger claim, or an equal term of somebody else."""
+    """The manifest has a larger claim, or another node's claim for the same term."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TermRecorded:
-    """The fold reached E, and the term record is acknowledged."""
+    """The fold has reached the end of the log, and the term's record is acknowledged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broke:
-    """Opening failed for ``reason``: clock, features, Corrupt, a store that stays away."""
+    """Opening has failed, because of the clock, the feature level, damage or an outage."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriterEnded:
-    """Fenced, OutcomeUnknown or time-out. ``is_mine``: the manifest still shows this claim."""
+    """The writer was fenced, has timed out, or does not know the outcome of a write.
+
+    ``is_mine`` says whether the manifest still shows this node's claim.
+    """
 
     is_mine: bool
     monotonic_ms: int
@@ -123,7 +137,7 @@ class WriterEnded:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stopped:
-    """All of the old life is gone: writer, streams, tables."""
+    """The writer, the streams and the tables of the last life are gone."""
 
 
 Event = (
@@ -144,35 +158,39 @@ Event = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadRecord:
-    """Read the record, check clock and features -> RecordRead, Broke."""
+    """Read the record, and check the clock and the features. Report RecordRead or Broke."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenWriter:
-    """-> WriterOpened, ClaimRefused, Broke."""
+    """Take the log over. Report WriterOpened, ClaimRefused or Broke."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replay:
-    """Checkpoint, fold to E, term record -> TermRecorded, Broke, WriterEnded."""
+    """Rebuild the fold, and write the term's record. Report TermRecorded, Broke or WriterEnded."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Serve:
-    """Admit; re-arm the timers of all open transactions. -> WriterEnded"""
+    """Admit batches, and restart the timers of open transactions. Report WriterEnded."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stop:
-    """Stop serving or opening -> Stopped. ``graceful``: drain, close record, checkpoint, close the writer."""
+    """Stop serving or opening, and report Stopped.
+
+    If ``graceful``, first drain the queue, write the closing record and a checkpoint, and close the
+    writer.
+    """
 
     graceful: bool
 
@@ -181,18 +199,18 @@ Effect = ReadRecord | OpenWriter | Replay | Serve | Stop
 
 
 def step(owner: OwnerState, event: Event) -> tuple[OwnerState, Effect | None]:
-    """The next state, and what to do to go on. Events that mean nothing in a state change nothing."""
+    """Return the next state and its effect. An event that does not fit the state is ignored."""
     match event:
         case AssignAsked(term=term):
-            return _ordered(owner, term, is_wanted=True)
+            return _on_order(owner, term, is_wanted=True)
         case ReleaseAsked(term=term):
-            return _ordered(owner, term, is_wanted=False)
+            return _on_order(owner, term, is_wanted=False)
         case WriterEnded() if owner.state in _ALIVE:
-            return _ended(owner, event)
+            return _on_writer_ended(owner, event)
         case Broke(reason=reason) if owner.state in _OPENING:
             return replace(owner, state=State.CLOSING, reason=reason), Stop(graceful=False)
         case Stopped() if owner.state is State.CLOSING:
-            return _stopped(owner)
+            return _on_stopped(owner)
     return _opening(owner, event)
 
 
@@ -201,7 +219,8 @@ def _opening(owner: OwnerState, event: Event) -> tuple[OwnerState, Effect | None
         case State.OPENING, RecordRead(is_mine=True):
             return owner, OpenWriter(term=owner.term)
         case State.OPENING, RecordRead(term=term) if term < owner.term:
-            # Records come before their orders: this term was never given. An order of the real one still counts.
+            # A record is stored before its order is sent, so this term was never assigned.
+            # Step back, so that an order for the record's term is still obeyed.
             known = max(0, term - 1)
             owner = replace(owner, term=known, wanted=known, is_wanted=False, reopened_ms=())
             return replace(owner, state=State.CLOSING), Stop(graceful=False)
@@ -215,8 +234,8 @@ def _opening(owner: OwnerState, event: Event) -> tuple[OwnerState, Effect | None
     return owner, None
 
 
-def _ordered(owner: OwnerState, term: int, *, is_wanted: bool) -> tuple[OwnerState, Effect | None]:
-    """A newer order counts; at one term a release is newer than an assign."""
+def _on_order(owner: OwnerState, term: int, *, is_wanted: bool) -> tuple[OwnerState, Effect | None]:
+    """Apply an order, unless it is outdated. Within one term, a release overrides an assign."""
     is_newer = term > owner.wanted or (term == owner.wanted and owner.is_wanted and not is_wanted)
     if not is_newer:
         return owner, None
@@ -231,7 +250,7 @@ def _ordered(owner: OwnerState, term: int, *, is_wanted: bool) -> tuple[OwnerSta
 
 
 def _begin(owner: OwnerState) -> tuple[OwnerState, Effect | None]:
-    """A life under the term that is wanted."""
+    """Begin a life in the term of the newest order."""
     reopened = owner.reopened_ms if owner.term == owner.wanted else ()
     fresh = replace(
         owner, state=State.OPENING, term=owner.wanted, reason="", reopened_ms=reopened, again=False
@@ -239,8 +258,8 @@ def _begin(owner: OwnerState) -> tuple[OwnerState, Effect | None]:
     return fresh, ReadRecord(term=owner.wanted)
 
 
-def _ended(owner: OwnerState, event: WriterEnded) -> tuple[OwnerState, Effect | None]:
-    """Nothing of this life is used again; under the same term a new one may begin."""
+def _on_writer_ended(owner: OwnerState, event: WriterEnded) -> tuple[OwnerState, Effect | None]:
+    """Stop this life, and reopen in the same term unless that has happened too often."""
     recent = tuple(at for at in owner.reopened_ms if event.monotonic_ms - at < REOPEN_WINDOW_MS)
     again = event.is_mine and len(recent) < REOPENS
     if again:
@@ -252,7 +271,7 @@ def _ended(owner: OwnerState, event: WriterEnded) -> tuple[OwnerState, Effect | 
     )
 
 
-def _stopped(owner: OwnerState) -> tuple[OwnerState, Effect | None]:
+def _on_stopped(owner: OwnerState) -> tuple[OwnerState, Effect | None]:
     if owner.is_wanted and (owner.wanted > owner.term or owner.again):
         return _begin(owner)
     failed = owner.reason not in {"", WRITER_ENDED} and owner.is_wanted

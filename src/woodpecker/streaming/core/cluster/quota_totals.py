@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from woodpecker.streaming.core.access.quotas import Use, together
+from woodpecker.streaming.core.access.quotas import QuotaUsage, together
 
 # Totals that have not changed are repeated this often, so that nodes keep trusting them.
 RESEND_MS = 5_000.0
@@ -14,17 +14,17 @@ class QuotaTotals:
     """Knows what each node has last reported, and tells each what the others use together."""
 
     def __init__(self) -> None:
-        self._reports: dict[str, dict[str, Use]] = {}  # by node, then by quota
-        self._users: dict[str, dict[str, Use]] = {}  # by quota, then by node
-        self._totals: dict[str, Use] = {}  # by quota
-        self._answers: dict[str, Sequence[Use]] = {}  # by node, until any report changes
+        self._reports: dict[str, dict[str, QuotaUsage]] = {}  # by node, then by quota
+        self._users: dict[str, dict[str, QuotaUsage]] = {}  # by quota, then by node
+        self._totals: dict[str, QuotaUsage] = {}  # by quota
+        self._answers: dict[str, Sequence[QuotaUsage]] = {}  # by node, until any report changes
 
     @property
     def nodes(self) -> Collection[str]:
         """The nodes that use any quota."""
         return tuple(self._reports)
 
-    def report(self, node: str, uses: Sequence[Use]) -> None:
+    def report(self, node: str, uses: Sequence[QuotaUsage]) -> None:
         """Replace a node's report. An empty one forgets the node."""
         before, after = self._reports.pop(node, {}), {use.names: use for use in uses}
         if after:
@@ -33,7 +33,7 @@ class QuotaTotals:
             if before.get(names) != after.get(names):
                 self._change(names, node, after.get(names))
 
-    def others(self, node: str) -> Sequence[Use]:
+    def others(self, node: str) -> Sequence[QuotaUsage]:
         """Return the use of each quota by all nodes but this one."""
         if node not in self._answers:
             own = self._reports.get(node, {})
@@ -43,7 +43,7 @@ class QuotaTotals:
             self._answers[node] = found
         return self._answers[node]
 
-    def _change(self, names: str, node: str, use: Use | None) -> None:
+    def _change(self, names: str, node: str, use: QuotaUsage | None) -> None:
         self._answers.clear()
         users = self._users.setdefault(names, {})
         if use is None:

@@ -1,8 +1,10 @@
-"""Acknowledgements of one subscription: what may be forgotten, what must come again.
+"""Tracks the acknowledgements of one subscription, which may arrive out of order.
 
-[C20] ``done`` is where a resume begins: the oldest message handed out and not acknowledged, else as far as
-delivery or Progress got. It never passes anything unacknowledged. Runs where the messages are
-handed out (the client); the record and its generation are in ``cursors``.
+As in TCP, there is a cumulative acknowledgement, ``done``, and selective ones above it, ``ranges``.
+This code runs in the client, which hands the messages out. ``cursors.py`` has the stored record.
+
+[C20] A consumer resumes at ``done``, so ``done`` never passes an unacknowledged message. It is the
+oldest such message, or else the position that deliveries and ``Progress`` frames have reached.
 """
 
 from __future__ import annotations
@@ -19,37 +21,40 @@ Range = tuple[Position, Position]  # first, last message; inclusive
 
 @dataclass(slots=True)
 class _Message:
-    number: int  # of delivery
+    number: int  # counts the deliveries
     position: Position
     is_acked: bool
 
 
 class Acks:
-    """State of one attach of a subscription.
+    """The acknowledgements of one consumer, from the time that it attaches to a subscription.
 
     Attributes:
         outstanding: messages handed out and not acknowledged.
     """
 
     def __init__(self, *, done: Position, ranges: tuple[Range, ...] = (), most: int = 1000) -> None:
-        """Args: done, ranges: of the cursor record. most: ranges kept."""
+        """Start from the stored ``done`` and ``ranges``, and keep at most ``most`` ranges."""
         self.outstanding = 0
         self._most = most
-        self._record = ranges  # acknowledged before this attach
+        self._stored_ranges = ranges  # acknowledged by earlier consumers
         self._reached = done  # all below it was delivered
         # By number, from the oldest unacknowledged one on.
         self._messages: OrderedDict[int, _Message] = OrderedDict()
         self._waiting: OrderedDict[Position, _Message] = OrderedDict()  # not acknowledged
-        self._number = 0  # of the next one
-        self._runs = 0  # of acknowledged ones, one after another, in _messages
+        self._number = 0  # of the next delivery
+        self._runs = 0  # the number of runs of acknowledged messages in ``_messages``
 
     def is_known(self, position: Position) -> bool:
-        """Whether the message was acknowledged before this attach: tell ``delivered``, do not hand it out."""
-        at = bisect_right(self._record, position, key=_first) - 1
-        return at >= 0 and position <= self._record[at][1]
+        """Whether an earlier consumer has acknowledged the message.
+
+        Pass such a message to ``delivered``, but do not hand it out.
+        """
+        at = bisect_right(self._stored_ranges, position, key=_first) - 1
+        return at >= 0 and position <= self._stored_ranges[at][1]
 
     def delivered(self, position: Position) -> None:
-        """The next message of the stream; positions grow. What ``is_known`` counts as acknowledged."""
+        """Record the stream's next message. If it ``is_known``, it counts as acknowledged."""
         message = _Message(self._number, position, is_acked=False)
         self._messages[self._number] = message
         self._number += 1
@@ -57,8 +62,8 @@ class Acks:
         self.outstanding += 1
         self._reached = replace(position, index=position.index + 1)
         if self.is_known(position):
-            self._done_with(message)
-            self._forget()
+            self._mark_acked(message)
+            self._drop_acked_prefix()
 
     def awaits(self, position: Position) -> bool:
         """Return whether a message with this position and this tick is outstanding."""
@@ -66,35 +71,35 @@ class Acks:
         return message is not None and message.position.tick == position.tick
 
     def ack(self, position: Position) -> None:
-        """One message is done with; again is no error.
+        """Acknowledge one message. A repeat is harmless.
 
-        Raises: KeyError: it was never handed out by this attach.
+        Raises: KeyError: this consumer has not reached the message.
         """
         if position >= self._reached:
             raise KeyError(position)
         message = self._waiting.get(position)
         if message is not None:
-            self._done_with(message)
-            self._forget()
+            self._mark_acked(message)
+            self._drop_acked_prefix()
 
     def ack_through(self, position: Position) -> None:
-        """This message and all handed out before it are done with.
+        """Acknowledge a message and all that were handed out before it.
 
-        Raises: KeyError: it was never handed out by this attach.
+        Raises: KeyError: this consumer has not reached the message.
         """
         if position >= self._reached:
             raise KeyError(position)
         for message in list(self._waiting.values()):
             if message.position > position:
                 break
-            self._done_with(message)
-        self._forget()
+            self._mark_acked(message)
+        self._drop_acked_prefix()
 
     def progress(self, position: Position) -> None:
-        """All below ``position`` was delivered here, filtered out, or is nobody's."""
+        """Record that the stream has no further message for this consumer below ``position``."""
         self._reached = max(self._reached, position)
 
-    def _done_with(self, message: _Message) -> None:
+    def _mark_acked(self, message: _Message) -> None:
         del self._waiting[message.position]
         message.is_acked = True
         self.outstanding -= 1
@@ -104,16 +109,16 @@ class Acks:
         message = self._messages.get(number)
         return message is not None and message.is_acked
 
-    def _forget(self) -> None:
-        """Let go of the acknowledged ones below all that is outstanding."""
+    def _drop_acked_prefix(self) -> None:
+        """Drop the acknowledged messages below the oldest outstanding one."""
         oldest = next(iter(self._waiting.values()), None)
         until = self._number if oldest is None else oldest.number
-        gone = [number for number in self._head() if number < until]
+        gone = [number for number in self._acked_prefix() if number < until]
         self._runs -= bool(gone)
         for number in gone:
             del self._messages[number]
 
-    def _head(self) -> list[int]:
+    def _acked_prefix(self) -> list[int]:
         """Numbers of the acknowledged messages before the oldest outstanding one."""
         found = []
         for number, message in self._messages.items():
@@ -124,15 +129,16 @@ class Acks:
 
     @property
     def done(self) -> Position:
-        """Everything below it is acknowledged; with its ``low``."""
+        """The position below which every message is acknowledged, including its ``low``."""
         oldest = next(iter(self._waiting.values()), None)
         return self._reached if oldest is None else oldest.position
 
     @property
     def ranges(self) -> tuple[Range, ...]:
-        """Acknowledged messages above ``done``, those of the record that are still to come included.
+        """The acknowledged ranges above ``done``, including stored ones that lie ahead.
 
-        No more than a record takes, the lowest ones: what the others hold comes again to the next attach.
+        If there are more than a record can store, these are the lowest. The messages of the other
+        ranges are delivered again to the next consumer.
         """
         found: list[Range] = []
         for message in self._messages.values():
@@ -140,20 +146,20 @@ class Acks:
                 is_next = self._is_acked(message.number - 1)
                 first = found.pop()[0] if is_next else message.position
                 found.append((first, message.position))
-        return (*found, *self._to_come())[: self._most]
+        return (*found, *self._ranges_ahead())[: self._most]
 
-    def _to_come(self) -> list[Range]:
-        at = bisect_right(self._record, self._reached, key=_first)
-        ahead = list(self._record[max(0, at - 1) :])
+    def _ranges_ahead(self) -> list[Range]:
+        at = bisect_right(self._stored_ranges, self._reached, key=_first)
+        ahead = list(self._stored_ranges[max(0, at - 1) :])
         return [(max(first, self._reached), last) for first, last in ahead if last >= self._reached]
 
     @property
     def is_full(self) -> bool:
-        """Ranges are used up: hand nothing out until the oldest ones are acknowledged, and say so.
+        """Whether the ranges are used up, so that delivery must wait for acknowledgements.
 
-        Never with nothing outstanding: nobody could acknowledge anything.
+        This is False while no message is outstanding, because the wait could never end.
         """
-        return self.outstanding > 0 and self._runs + len(self._to_come()) >= self._most
+        return self.outstanding > 0 and self._runs + len(self._ranges_ahead()) >= self._most
 
 
 def _first(one: Range) -> Position:

@@ -27,7 +27,11 @@ from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CursorRecord:
-    """One cursor. ``nonce``: of the attach that made this generation."""
+    """A subscription's stored state.
+
+    ``generation`` is a fencing token. ``nonce`` identifies the attach that began this generation,
+    so that its retry is recognized.
+    """
 
     done: Position
     generation: int = 0
@@ -38,7 +42,7 @@ class CursorRecord:
 
     @property
     def low(self) -> int:
-        """Position of the log's cursor: what must be kept of the log to resume [C22]. Never ``done`` itself."""
+        """The seq from which the log must be kept to resume. It may be below ``done`` [C22]."""
         return self.done.low if self.done.low >= 0 else self.done.seq
 
 
@@ -51,12 +55,13 @@ def attached(
     where: Where,
     deleted_generation: int = 0,
 ) -> CursorRecord | Refusal:
-    """The record after an attach, or the refusal; the same one if this attach was done before.
+    """Return the record after an attach, or a refusal. A retry leaves the record unchanged.
 
-    The filter never changes: ranges would cover what nobody has seen. Who gives none takes the record's.
+    A consumer that gives no filter gets the stored one. Another filter is refused, because the
+    acknowledged ranges would cover messages that nobody has seen.
 
     Args:
-        start, where: of a new cursor.
+        start, where: the position and the filter, if the cursor is new.
         deleted_generation: the highest generation that an earlier cursor of this name may have had.
     """
     generation = max(deleted_generation, 0 if record is None else record.generation) + 1
@@ -83,10 +88,10 @@ def committed(
     reset: bool = False,
     deleted_generation: int = 0,
 ) -> CursorRecord | Refusal:
-    """The record after a commit of acknowledgements, or the refusal.
+    """Return the record after a commit of acknowledgements, or a refusal.
 
-    ``done`` never falls, nor is a range taken back: what comes late changes nothing. ``reset`` sets it anywhere and begins a new
-    generation, so that nothing of the old one can move it.
+    A late commit changes nothing, so ``done`` never moves back. Only ``reset`` moves it anywhere.
+    That begins a new generation, which fences the commits of the old one.
     """
     is_reset_there = not record.nonce and (record.done, record.ranges) == (done, ranges)
     if reset and generation < record.generation and is_reset_there:
@@ -101,7 +106,7 @@ def committed(
     if reset:
         generation = max(generation, deleted_generation) + 1
         return replace(record, done=done, ranges=ranges, generation=generation, nonce="")
-    is_late = done < record.done or (done == record.done and _hold(record.ranges, ranges))
+    is_late = done < record.done or (done == record.done and _covers(record.ranges, ranges))
     return record if is_late else replace(record, done=done, ranges=ranges)
 
 
@@ -110,7 +115,7 @@ def is_idle_move(before: CursorRecord, after: CursorRecord, idle_from: int) -> b
     return before.generation == after.generation and before.done.seq >= idle_from
 
 
-def _hold(ranges: Sequence[Range], others: Sequence[Range]) -> bool:
+def _covers(ranges: Sequence[Range], others: Sequence[Range]) -> bool:
     """Whether each of ``others`` lies in one of ``ranges``."""
     for first, last in others:
         at = bisect_right(ranges, first, key=itemgetter(0)) - 1

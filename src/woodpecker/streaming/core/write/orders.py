@@ -1,11 +1,11 @@
-"""What the owner writes beside producers' batches: attachments, and control records that were ordered.
+"""Admission for the leader's own records: producers' epochs, and the coordinator's control records.
 
-As in ``admission``: judged is the fold as sequenced, nothing is changed, and what rests on something
-not yet acknowledged is answered when it is.
+As in ``admission.py``, each decision rests on the fold with all sequenced batches applied, and does
+not change the fold. A response that depends on unacknowledged batches waits for them.
 
-[C9] The epoch of a named producer is the seq of the batch that granted it, and is durable before it is told. So no epoch
-comes twice, also if everything of that name was forgotten. (With counted epochs an old process of epoch 1 writes into a new
-epoch 1.)
+[C9] A named producer's epoch is the seq of the batch that granted it, and is durable before the
+producer learns it. So an epoch is never reused, even after the name was forgotten. With a counter,
+an old process with epoch 1 could write into a new epoch 1.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ class AttachedAs:
 
 
 def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
-    """A re-attach: changes nothing. An anonymous id (epoch 0) not in the log is taken as not yet introduced."""
+    """Resume a producer's session, which writes nothing.
+
+    An anonymous producer, whose epoch is 0, has no session until its first batch.
+    """
     session = fold.sessions.get(producer)
     if session is None:
         if epoch == 0:
@@ -83,7 +86,10 @@ def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
 
 
 def grant(fold: Fold, producer: str, *, tick: int) -> Grant | Refuse:
-    """A named producer's next epoch: append the Grant, apply it; then ``granted`` says what to answer."""
+    """Return the record that gives a named producer its next epoch.
+
+    Append and apply it, and then respond with ``granted``.
+    """
     if producer in fold.sessions or fold.sessions.has_room(tick, fold.limits):
         return Grant(producer=producer)
     refusal = Refusal(
@@ -104,7 +110,7 @@ def aborts_before_grant(fold: Fold, producer: str) -> list[AbortTxn]:
 
 
 def granted(fold: Fold, producer: str) -> AttachedAs:
-    """The session as it stands, after its Grant was applied."""
+    """Return a producer's current session. Its Grant must have been applied."""
     session = fold.sessions[producer]
     return AttachedAs(
         producer=producer,
@@ -131,7 +137,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
-    """It is in the log. Answer once everything below ``rests_on`` is acknowledged."""
+    """The record is in the log. Respond once everything below ``rests_on`` is acknowledged."""
 
     position: RecordPosition
     rests_on: int
@@ -140,7 +146,7 @@ class Written:
 def judge_create(
     fold: Fold, vcid: int, create: Create, *, settings: StreamSettings
 ) -> Write | Written | Refuse:
-    """AppendControl vc-create: GONE if it was deleted, LATER if the pchannel is full."""
+    """Judge an order to create a channel: GONE if it was deleted, LATER if the log is full."""
     if moved := ceded(fold, vcid):
         return Refuse(refusal=moved)
     if fold.vchannels.is_retired(vcid):
@@ -156,7 +162,10 @@ def judge_create(
 
 
 def judge_delete(fold: Fold, vcid: int) -> Write | Written | Refuse:
-    """AppendControl vc-delete. A channel that never was here is deleted too: its create may still be under way."""
+    """Judge an order to delete a channel.
+
+    An unknown channel is deleted too, because the order to create it may still be on its way.
+    """
     if moved := ceded(fold, vcid):
         return Refuse(refusal=moved)
     if vcid in fold.deleted:
@@ -165,7 +174,7 @@ def judge_delete(fold: Fold, vcid: int) -> Write | Written | Refuse:
 
 
 def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
-    """AppendControl vc-trim: hides what was delivered below the seq ``before``. INVALID above the tail."""
+    """Judge an order to hide the messages below the seq ``before``: INVALID beyond the tail."""
     known = fold.vchannels.get(vcid)
     if known is None:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
@@ -183,7 +192,7 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
 def judge_keep(
     fold: Fold, vcid: int, keep: Keep, version: int | None = None
 ) -> Write | Written | Refuse:
-    """AppendControl vc-keep: how long the channel keeps messages. ``version`` is as in C65."""
+    """Judge an order to change a channel's retention, unless its ``version`` is outdated [C65]."""
     known = fold.vchannels.get(vcid)
     if known is None:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
@@ -196,7 +205,7 @@ def judge_keep(
 
 
 def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Refuse:
-    """AppendControl vc-policy. An order that was delayed must not undo a later one [C65]."""
+    """Judge an order to set a policy. A delayed order must not undo a later one [C65]."""
     if vcid not in fold.vchannels:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
     known = fold.policies.of(vcid)
@@ -209,7 +218,7 @@ def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Ref
 
 
 def judge_grow(fold: Fold, vcid: int, count: int) -> Write | Written | Refuse:
-    """AppendControl vc-grow. An order that was delayed must not undo a later one [C960]."""
+    """Judge an order to add partitions. A delayed order must not undo a later one [C960]."""
     if vcid not in fold.vchannels:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
     if last_count(fold.growths.of(vcid)) >= count:
@@ -218,9 +227,10 @@ def judge_grow(fold: Fold, vcid: int, count: int) -> Write | Written | Refuse:
 
 
 def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Written | Refuse:
-    """AppendControl broadcast: once per (id, channel), whoever repeats it [C25].
+    """Judge a broadcast's message, which is written once for each id and channel [C25].
 
-    Below the floor INVALID: such a broadcast is finished everywhere. Without the channel GONE.
+    An id below the floor is INVALID, because that broadcast has finished everywhere. A missing
+    channel is GONE.
     """
     if moved := ceded(fold, vcid):
         return Refuse(refusal=moved)
@@ -244,15 +254,16 @@ def _written(fold: Fold, position: RecordPosition) -> Written:
 
 
 def judge_abort(fold: Fold, txn: int, reason: str) -> AbortTxn | None:
-    """The owner gives a transaction up; None: it is decided already [C12]."""
+    """Return the record that aborts a transaction, or None if it is already decided [C12]."""
     return AbortTxn(txn=txn, reason=reason) if txn in fold.open else None
 
 
 def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | TxnOutcome:
-    """What became of a producer's transaction: its verdict, or OPEN, or FORGOTTEN; never a guess.
+    """Return the outcome of a producer's transaction, or OPEN, or FORGOTTEN if it is unknown.
 
-    Of everything sequenced so far: answer when that is acknowledged, after a check of ownership. A number
-    of a replaced epoch that is not in the table and not below what was dropped from it never began.
+    The result includes unacknowledged batches, so respond only after they are acknowledged and
+    ownership is proved. A transaction of a replaced epoch never began if the table lacks it, and
+    has dropped only earlier ones.
     """
     # Users know only the name, which has a session in each channel [C142]. At most one of those
     # has had this epoch.

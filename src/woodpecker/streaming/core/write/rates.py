@@ -1,7 +1,10 @@
-"""Back-pressure on producers: NORMAL, SLOWDOWN(bytes/s), REJECT.
+"""Back-pressure on producers, by additive increase and multiplicative decrease (AIMD).
 
-Control records and ends of transactions have a share of the queue of their own, and reading, checkpoints and trims never wait
-for producers. So nothing waits in a circle.
+A load above its soft limit lowers the rate that producers may send, and one above its hard limit
+rejects their batches. A mode ends only well below its limit, so that it does not flap.
+
+Back-pressure cannot deadlock. Control records and the ends of transactions have their own share of
+the queue, and reads, checkpoints and trims never wait for producers.
 """
 
 from __future__ import annotations
@@ -12,15 +15,15 @@ from enum import StrEnum
 
 from woodpecker.base.lazy_dataclasses import dataclass
 
-DOWN = 0.8  # a step down multiplies
-UP_BYTES_S = 4 << 20  # a step up adds
+DOWN = 0.8  # the multiplicative decrease
+UP_BYTES_S = 4 << 20  # the additive increase
 LEAST_BYTES_S = 1 << 20
-LEAVE = 0.8  # a mode is left below this part of its bound
-FELT = 0.5  # a limit twice as large as what is written is not felt
+LEAVE = 0.8  # hysteresis: a mode ends below this share of its limit
+FELT = 0.5  # the limit is lifted once producers use less than this share of it
 
 
 class Mode(StrEnum):
-    """How strict."""
+    """How strongly producers are held back."""
 
     NORMAL = "normal"
     SLOWDOWN = "slowdown"
@@ -39,7 +42,7 @@ class RateLoad:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RateState:
-    """What producers are told. ``cause``: the source that decided."""
+    """The limit that is sent to producers. ``cause`` names the load that has set it."""
 
     mode: Mode = Mode.NORMAL
     bytes_s: int = 0  # with SLOWDOWN
@@ -47,20 +50,20 @@ class RateState:
 
     @property
     def frame_value(self) -> int:
-        """As in frames.Rate: 0 no limit, -1 REJECT."""
+        """The limit as ``frames.Rate`` has it: 0 for none, and -1 for REJECT."""
         return {Mode.NORMAL: 0, Mode.SLOWDOWN: self.bytes_s, Mode.REJECT: -1}[self.mode]
 
 
 def step(state: RateState, loads: Sequence[RateLoad], *, measured_bytes_s: int) -> RateState:
-    """The next state; call it once a second. Multiply down, add up; leaves a mode only 20 % below its bound.
+    """Return the next state. Call this once a second.
 
     Args:
-        measured_bytes_s: what was really written in the last second.
+        measured_bytes_s: the bytes that were written in the last second.
     """
-    hard = _over(loads, lambda load: load.hard, is_in=state.mode is Mode.REJECT)
+    hard = _worst_load(loads, lambda load: load.hard, is_in=state.mode is Mode.REJECT)
     if hard is not None:
         return RateState(mode=Mode.REJECT, cause=hard.name)
-    soft = _over(loads, lambda load: load.soft, is_in=state.mode is not Mode.NORMAL)
+    soft = _worst_load(loads, lambda load: load.soft, is_in=state.mode is not Mode.NORMAL)
     if soft is None:
         return _faster(state, measured_bytes_s)
     if soft.value < soft.soft and state.mode is Mode.SLOWDOWN:
@@ -70,17 +73,17 @@ def step(state: RateState, loads: Sequence[RateLoad], *, measured_bytes_s: int) 
     return RateState(mode=Mode.SLOWDOWN, bytes_s=slower, cause=soft.name)
 
 
-def _over(
+def _worst_load(
     loads: Sequence[RateLoad], bound: Callable[[RateLoad], float], *, is_in: bool
 ) -> RateLoad | None:
-    """The load furthest above its bound; a mode that we are in is left only well below."""
+    """Return the load that is furthest above its limit, which is lower while ``is_in`` its mode."""
     factor = LEAVE if is_in else 1.0
     over = [load for load in loads if load.value >= bound(load) * factor]
     return max(over, key=lambda load: load.value / bound(load), default=None)
 
 
 def _faster(state: RateState, measured_bytes_s: int) -> RateState:
-    """No load is left: a step up; without limit again once the limit is not felt any more."""
+    """Raise the rate by one step, or lift the limit if producers stay far below it."""
     if state.mode is Mode.NORMAL:
         return state
     if state.mode is Mode.REJECT:
