@@ -78,6 +78,9 @@ async def upgrade_to_archive(run):
         found = await ask(cluster, "channel", "describe", "history")
         return found["archived_bytes"] == found["stored_bytes"]
 
+    # A restart empties the caches.
+    for member in cluster.members:
+        await member.restart()
     # The released version made 16 logs, so each one holds two of the history's partitions.
     assert (cost := await read_for_each_byte(0)) > 1.5, cost
     await asyncio.gather(*(member.stop() for member in cluster.members))
@@ -86,6 +89,8 @@ async def upgrade_to_archive(run):
         del member.env["PYTHONPATH"]
     await asyncio.gather(*(member.start() for member in cluster.members))
     load = await cluster.load(clients=("kafka", "native"))
+    async with run.fault("member restarted"):
+        await cluster.members[0].restart()
     assert f"level {LEVEL}" in await cluster.command("cluster", "upgrade")
     # A quiet bucket is not enough to measure, because timers start more reads after a pause: the
     # coordinator may move logs, and the segments of a stopped member are sealed minutes later.

@@ -85,7 +85,7 @@ async def start_released_standby(run, cluster):
     return standby
 
 
-@scenario()
+@scenario(has_cluster=False)
 async def upgrade_with_users(run):
     """Upgrade members that have users and journals, but no secret file, as the guide says."""
     cluster = await released_cluster(run).start(mode="quorum")
@@ -107,7 +107,7 @@ async def upgrade_with_users(run):
 
     for member in cluster.members:
         member.argv.append("--allow-anonymous")
-        await upgrade(member)
+        await roll(run, [member])
         await send()
     await cluster.command("cluster", "upgrade")
     await run.until(refuses_strangers, "the journals demand the secret")
