@@ -129,6 +129,11 @@ async def test_groups_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch):
         monkeypatch.setattr(rules, "IDLE_OFFSETS_MAX", rules.GROUP_OFFSETS + 1)
         await cluster.runtime.sleep_ms(70_000)
         assert set(log.groups) == {"newer", "busy"}
+        # However little room there is, a group that was used lately makes none.
+        monkeypatch.setattr(rules, "IDLE_OFFSETS_MAX", 0)
+        await log.commit("young", {1: Committed(offset=5, leader_epoch=-1, metadata="")})
+        await cluster.runtime.sleep_ms(55_000)
+        assert set(log.groups) == {"young", "busy"}
 
 
 @on_virtual_time
