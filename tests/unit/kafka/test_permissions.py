@@ -11,6 +11,7 @@ from tests.unit.kafka.test_group_admin import commit, join_as_consumer
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.authorizer import Principal
+from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -102,3 +103,20 @@ async def test_an_outsider_cannot_commit_in_a_running_group_that_is_hidden():
         await join_as_consumer(connect("pay"), "g", ["pay"])
         assert await commit(connect("lee"), "g", "shared", 1) == Error.UNKNOWN_MEMBER_ID
         assert await service.context.groups.committed("g") == {}
+
+
+@pytest.mark.parametrize("count", [1, 20_000])
+@on_virtual_time
+async def test_a_letter_needs_the_permission_to_write_to_the_topic_that_it_names(count):
+    def letters(topic):
+        headers = (("a" * 70).encode(), b""), (b"woodpecker.dead.channel", topic)
+        plain = [Record(at, 1_000, b"k", b"v") for at in range(count - 1)]
+        return pack([*plain, Record(count - 1, 1_000, b"k", b"v", headers)], base_offset=0)
+
+    async with two_users() as (_, connect, _):
+        pay = connect("pay")
+        assert (await pay.produce("pay", letters(b"pay"))).base_offset == 0
+        refused = await pay.produce("pay", letters(b"shared"))
+        assert refused.error_code == Error.INVALID_RECORD
+        assert "may not write to 'shared'" in refused.error_message
+        assert (await pay.produce("pay", letters(b"pay"))).base_offset == count

@@ -386,3 +386,28 @@ async def test_the_default_channel_is_not_created_beyond_a_quota():
         assert "quota" in (await when(jobs, lambda state: state.trouble)).trouble
         await service.access.change(lambda old: users.with_quota(old, "jobs*", Quota(channels=2)))
         await when(jobs, lambda state: state.dead == 1)
+
+
+@pytest.mark.parametrize("way", ["message", "many", "large", "broadcast"])
+@on_virtual_time
+async def test_a_letter_needs_the_permission_to_write_to_the_channel_that_it_names(way):
+    async def forge(channel):
+        claim = {"woodpecker.dead.channel": channel, "woodpecker.dead.subscription": "resize"}
+        if way == "broadcast":
+            await ann.broadcast(["db:5432"], b"x", properties=claim)
+            return
+        letter = wp.Message(b"x" * (5 << 20 if way == "large" else 1), properties=claim)
+        others = [wp.Message(b"y", properties={"a": "b"})] * (500 if way == "many" else 0)
+        async with (await ann.open_channel("db:5432")).producer() as producer:
+            await producer.send_many([*others, letter])
+
+    async with service_with_ann("db:5432") as (ann, admin, _):
+        jobs = await admin.open_channel("db")
+        await send(jobs, b"genuine")
+        await reject(jobs, 1, dead_letters="db:5432")
+        await when(jobs, lambda state: state.dead == 1)
+        with pytest.raises(wp.InvalidRequest, match="may not write to 'db'"):
+            await forge("db")
+        await forge("db:5432")
+        assert (await jobs.redrive("resize")).messages == 1
+        assert [message.payload for message in await read(admin, "db")] == [b"genuine"] * 2

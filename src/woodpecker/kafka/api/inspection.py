@@ -26,6 +26,7 @@ from woodpecker.streaming.codec.kafka_records import (
     check_records,
     refusal_of,
 )
+from woodpecker.streaming.core.queues.dead_letters import NAMED_MAX_COUNT, named_channels
 
 NO_TIME = -1
 # A response names at most this many records of a batch, which may have millions.
@@ -60,11 +61,15 @@ class Inspector:
             self._work.charge(work)
         return is_sound
 
-    async def inspect(self, rules: BatchRules, data: bytes, head: BatchHead) -> None:
-        """Check a batch. Raises: BadBatch. FaultyRecords: a setting of the topic forbids it."""
+    async def inspect(self, rules: BatchRules, data: bytes, head: BatchHead) -> set[bytes]:
+        """Check a batch, and return the channels whose dead letters its records claim to be.
+
+        Raises: BadBatch. FaultyRecords: a setting of the topic forbids it.
+        """
+        letters_of = set[bytes]()
         await self._work.spend(0)
         if not rules.concern_records and self.is_sound(data, head):
-            return
+            return letters_of
         batch, now_ms = OpenBatch(data), self._runtime.now_us() // 1000
         has_age_limit = rules.before_max_ms is not None and not rules.has_append_time
         keyless: list[int] = []
@@ -75,6 +80,8 @@ class Inspector:
                     keyless += _without_key(part)
                 if has_age_limit and len(mistimed) < RECORD_ERRORS_MAX_COUNT:
                     mistimed += _with_bad_time(part, rules, now_ms)
+                if len(letters_of) <= NAMED_MAX_COUNT:
+                    letters_of |= named_channels(part.headers.values())
                 await self._work.spend(part.work)
             if flaw := batch.wrong_order or batch.flaw:
                 raise Corrupt(flaw)
@@ -89,6 +96,7 @@ class Inspector:
                 f"or more than {rules.after_max_ms} ms ahead"
             )
             raise FaultyRecords(Error.INVALID_TIMESTAMP, text, mistimed)
+        return letters_of
 
     def records_with_bad_times(self, rules: BatchRules, data: bytes) -> list[int]:
         """Name the records for whose times the log has refused a batch, if that is quickly done."""

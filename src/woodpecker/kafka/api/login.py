@@ -255,6 +255,12 @@ def check(context: RequestContext, action: Action, name: str = "") -> None:
         raise found
 
 
+def check_letters(context: RequestContext, channels: set[bytes]) -> None:
+    """Raise KafkaRefusal if the user may not write dead letters of these channels [C1101]."""
+    if found := context.authorizer.forgery(channels, context.session.principal or _ANYBODY):
+        raise KafkaRefusal(Error.INVALID_RECORD, found.message)
+
+
 def check_group(context: RequestContext, group: str) -> None:
     """Raise KafkaRefusal if the user may not join this group or commit its offsets."""
     check(context, Action.USE_GROUP, group)

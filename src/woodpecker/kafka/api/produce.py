@@ -199,7 +199,7 @@ class ProduceHandler:
                 await self._context.runtime.sleep_ms(STALLED_STEP_MS)
             rules = partition.rules
             if len(data) <= rules.max_bytes and (at >= call.sound_count or rules.concern_records):
-                await self._inspector.inspect(rules, data, head)
+                login.check_letters(self._context, await self._inspector.inspect(rules, data, head))
         except (BadBatch, KafkaRefusal) as error:
             return self._refused(error)
         return partition, head

@@ -13,7 +13,7 @@ import hmac
 import logging
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
@@ -59,6 +59,7 @@ from woodpecker.streaming.core.access.tokens import (
     VerifiedToken,
 )
 from woodpecker.streaming.core.access.unmatched import unmatched
+from woodpecker.streaming.core.queues.dead_letters import forgery
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 if TYPE_CHECKING:
@@ -347,6 +348,11 @@ class Authorizer:
         refusal = self.refusal(action, name, PRINCIPAL.get(), topic)
         if refusal is not None:
             raise Refused(refusal)
+
+    def forgery(self, channels: Collection[bytes], principal: Principal) -> Refusal | None:
+        """Return why ``principal`` may not write dead letters of these channels, if so [C1101]."""
+        text = forgery(channels, lambda name: self.refusal(Action.WRITE, name, principal) is None)
+        return Refusal(kind=ErrorCode.INVALID, message=text) if text else None
 
     def sees(self, name: str, topic: str = "") -> bool:
         """Return whether the current principal may know that the channel ``name`` exists."""

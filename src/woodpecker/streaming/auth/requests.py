@@ -24,12 +24,13 @@ from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, P
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.queues.dead_letters import named_channels
 from woodpecker.streaming.core.records import topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import FinishRestore
-from woodpecker.streaming.requests.broadcasts import CheckBroadcast
+from woodpecker.streaming.requests.broadcasts import CheckBroadcast, SendBroadcast
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -194,6 +195,7 @@ async def _ask_as(
         case requests.Broadcast(targets=targets):
             for name in targets:
                 await _check_target(authorizer, name, ask)
+            _check_properties(authorizer, request)
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
@@ -272,6 +274,13 @@ async def _check_target(authorizer: Authorizer, name: str, ask: Ask) -> None:
         authorizer.check(Action.WRITE, topic)
     else:
         await _check(authorizer, Action.WRITE, name, ask)
+
+
+def _check_properties(authorizer: Authorizer, request: requests.Broadcast) -> None:
+    if isinstance(request, SendBroadcast) and (
+        refusal := authorizer.forgery(named_channels([request.properties]), PRINCIPAL.get())
+    ):
+        raise Refused(refusal)
 
 
 async def _create(

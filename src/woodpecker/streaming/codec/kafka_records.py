@@ -30,6 +30,7 @@ from woodpecker.streaming.codec.kafka_compression import (
     decompressing,
     may_exceed,
 )
+from woodpecker.streaming.core.queues.dead_letters import CHANNEL
 
 # Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
 HEAD = struct.Struct(">qiibIhiqqqhii")
@@ -43,6 +44,7 @@ _LAST_DELTA_AT = 23
 _NEWEST_AT = 35
 _PRODUCER_EPOCH_AT = 51
 _LENGTH_FROM = 12
+_CHANNEL_BYTES = len(CHANNEL)
 MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
@@ -227,7 +229,10 @@ def _pass_headers(data: bytes, at: int, count: int) -> int:
     for _ in range(count):
         if (byte := data[at]) & 1:  # a name must not be null
             raise IndexError
-        at = at + 1 + (byte >> 1) if byte < 0x80 else _pass_field(data, at)
+        size, at = (byte >> 1, at + 1) if byte < 0x80 else _varint(data, at)
+        if size == _CHANNEL_BYTES and data[at : at + size] == CHANNEL:
+            raise IndexError  # A dead letter needs a further permission [C1101].
+        at += size
         at = _pass_field(data, at) if (byte := data[at]) & 0x81 else at + 1 + (byte >> 1)
     return at
 

@@ -5,11 +5,17 @@ sends it again, so it arrives at least once.
 
 [C1035] A native queue drops rejected messages only if it was told to. By default they go to a channel
 that is named after the queue's, and is created for the first of them.
+
+[C1101] A redrive sends a letter to the channel that it names, with the permissions of whoever runs
+it. So only those who may write to that channel can write a message that names it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Iterable
+
 from woodpecker.base.lazy_dataclasses import dataclass
+from woodpecker.log.rules.ids import MAX_NAME_CHARS
 from woodpecker.streaming.core.message_ids import message_id
 from woodpecker.streaming.core.values import Properties
 
@@ -36,6 +42,8 @@ NO_CHANNEL = "(none yet)"
 # The properties above may exceed a message's limits by this much, so that every message fits.
 EXTRA_BYTES = 2048
 EXTRA_PROPERTIES = len(_OWN)
+# The letters of one batch may name this many channels, whose permissions are checked in one step.
+NAMED_MAX_COUNT = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,3 +86,26 @@ def allowance(properties: Properties) -> tuple[int, int]:
     """Return how many of the properties, and how many of their bytes, count towards no limit."""
     sizes = [len(name) + len(value) for name, value in properties if name in _OWN]
     return min(len(sizes), EXTRA_PROPERTIES), min(sum(sizes), EXTRA_BYTES)
+
+
+def named_channels(messages: Iterable[Iterable[tuple[bytes, bytes | None]]]) -> set[bytes]:
+    """Return the channels to which a redrive could send messages with these properties."""
+    return {
+        value
+        for pairs in messages
+        for name, value in pairs
+        if name == CHANNEL and value and len(value) <= MAX_NAME_CHARS
+    }
+
+
+def forgery(channels: Collection[bytes], may_write: Callable[[str], bool]) -> str:
+    """Say why a producer may not write letters that name these channels, or return "" [C1101]."""
+    if len(channels) > NAMED_MAX_COUNT:
+        return f"a batch may hold the dead letters of at most {NAMED_MAX_COUNT} channels"
+    for name in sorted(channel.decode(errors="replace") for channel in channels):
+        if not may_write(name):
+            return (
+                f"you may not write to {name!r}, where a redrive would send this message: remove "
+                f"its property {CHANNEL.decode()}"
+            )
+    return ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from operator import itemgetter
 from sys import getsizeof
 
@@ -13,7 +13,7 @@ from woodpecker.log.rules.batcher import EntryHeaders
 from woodpecker.streaming.codec.broadcast_origin import as_copy
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
 from woodpecker.streaming.core.broadcast_origin import ORIGIN
-from woodpecker.streaming.core.queues.dead_letters import allowance
+from woodpecker.streaming.core.queues.dead_letters import allowance, named_channels
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages
@@ -42,6 +42,7 @@ class Prepared(Struct, gc=False):
         problem: why it is invalid, in which case the other attributes may be incomplete.
         type: the type that all messages share, or "".
         extra_bytes: the memory that it takes beyond its cost.
+        letters_of: the channels whose dead letters its messages claim to be.
     """
 
     messages: Messages
@@ -50,6 +51,7 @@ class Prepared(Struct, gc=False):
     type: str = ""
     headers: Sequence[EntryHeaders] | None = None
     extra_bytes: int = 0
+    letters_of: Collection[bytes] = ()
 
 
 def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
@@ -61,8 +63,9 @@ def prepare(messages: Messages, settings: StreamSettings) -> Prepared | None:
     if (problem := problem_of(messages, settings)) or not has_columns:
         return Prepared(messages, cost, problem)
     type_, messages = batch_type(messages), _without_origins(messages)
-    headers = headers_of(messages, type_)
-    return Prepared(with_packed(messages), cost, None, type_, headers, _extra_bytes(messages))
+    headers, extra_bytes = headers_of(messages, type_), _extra_bytes(messages)
+    letters_of = named_channels(messages.properties) if messages.properties else ()
+    return Prepared(with_packed(messages), cost, None, type_, headers, extra_bytes, letters_of)
 
 
 def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, None, Prepared]:
@@ -73,18 +76,22 @@ def preparing(messages: Messages, settings: StreamSettings) -> Generator[int, No
         return Prepared(messages, cost, problem_of(messages, settings))
     type_, parts, has_headers = batch_type(messages), [], False
     headers: list[EntryHeaders] = [()] * count
+    letters_of = set[bytes]()
     for first, part, work in parts_of(messages):
         plain = with_unpacked(part)
         cost, extra_bytes = cost + size_of(plain), extra_bytes + _extra_bytes(plain)
         if problem := problem_of(plain, settings):
             return Prepared(messages, cost, problem)
+        letters_of |= named_channels(plain.properties)
         written = _without_origins(plain)
         if own := headers_of(written, type_):
             headers[first], has_headers = encode_ahead(own), True
         parts.append(with_packed(part if written is plain else written))
         yield work
     whole = joined_columns(parts)
-    return Prepared(whole, cost, None, type_, headers if has_headers else None, extra_bytes)
+    return Prepared(
+        whole, cost, None, type_, headers if has_headers else None, extra_bytes, letters_of
+    )
 
 
 def _without_origins(messages: Messages) -> Messages:

@@ -341,6 +341,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         size = cost - ENTRY_OVERHEAD_BYTES * count
         session = self._sessions.get(batch.session)
         malformed = prepared.problem
+        if prepared.letters_of:
+            malformed = leader.context.authorizer.forgery(
+                prepared.letters_of, self._channel_authorizer.principal
+            )
         if session is None or denied or leader.refusal or batch.sequence < 0 or batch.ephemeral:
             if problem := self._problem(batch, size, denied, malformed):
                 self._refuse(batch.session, batch.sequence, problem, cost)
