@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.base.runtime.retry import Backoff
@@ -32,6 +32,7 @@ PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
 
 _Offsets = Mapping[int, Committed | None]  # by vcid; None while a transaction may change it
+_Read = Callable[[str], Awaitable[_Offsets]]
 
 
 async def fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
@@ -68,7 +69,7 @@ async def _fetch_many(
             try:
                 check(context, Action.SEE_GROUP, group.group_id)
                 read = context.groups.stable if request.require_stable else context.groups.committed
-                return await look_up(context, group, await read(group.group_id))
+                return await look_up(context, group, read)
             except KafkaRefusal as refused:
                 if refused.reason not in PASSING or backoff.is_overdue():
                     named = replace(group, topics=None) if is_by_id else group
@@ -84,37 +85,38 @@ def _unknown(request: OffsetFetchGroup, error: Error) -> FetchedGroup:
     return FetchedGroup(group_id=request.group_id, topics=topics, error_code=error)
 
 
-async def _look_up(
-    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
-) -> FetchedGroup:
+async def _look_up(context: RequestContext, request: OffsetFetchGroup, read: _Read) -> FetchedGroup:
     """Build the response in one attempt. Raises: KafkaRefusal."""
-    return _group(context, request, offsets, await _named_topics(context, request, offsets))
+    return _group(context, request, *await _offsets_and_topics(context, request, read))
 
 
-async def _named_topics(
-    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
-) -> Sequence[Topic]:
+async def _offsets_and_topics(
+    context: RequestContext, request: OffsetFetchGroup, read: _Read
+) -> tuple[_Offsets, Sequence[Topic]]:
     if request.topics is None:
+        offsets = await read(request.group_id)
         names = await context.topic_names.of(offsets, all_topics(context))
-    else:
-        names = list({topic.name: None for topic in request.topics})
-    return await context.topics.find(names, for_offsets=True)
+        return offsets, await context.topics.find(names, for_offsets=True)
+    # Topics come first, because older offsets may lack a copy that a mirror says it has [C1102].
+    names = list({topic.name: None for topic in request.topics})
+    topics = await context.topics.find(names, for_offsets=True)
+    return await read(request.group_id), topics
 
 
 async def _look_up_by_id(
-    context: RequestContext, request: OffsetFetchGroup, offsets: _Offsets
+    context: RequestContext, request: OffsetFetchGroup, read: _Read
 ) -> FetchedGroup:
     """Do what ``_look_up`` does, in a version with topic ids."""
     asked = {topic.topic_id: topic for topic in request.topics or ()}
     if request.topics is None:
-        topics = await _named_topics(context, request, offsets)
+        offsets, topics = await _offsets_and_topics(context, request, read)
         found = {
             topic_id(context.brokers.cluster_id, one.partitions[0].vcid): one for one in topics
         }
     else:
         found = await visible_topics(context, asked, Action.READ_OFFSETS)
         named = [replace(asked[identity], name=one.name) for identity, one in found.items()]
-        request = replace(request, topics=named)
+        request, offsets = replace(request, topics=named), await read(request.group_id)
     ids = {topic.name: identity for identity, topic in found.items()}
     group = _group(context, request, offsets, [*found.values()])
     answers = [replace(one, topic_id=ids[one.name]) for one in group.topics]
@@ -154,6 +156,7 @@ def _group(
         for name, indexes in asked.items()
     }
     fetched, partitions = _fetched(found, errors), {one.name: one.partitions for one in topics}
+    awaiting = {topic.name for topic in topics if topic.awaits_offsets}
     for topic in fetched:
         for one in topic.partitions:
             vcid = vcids.get((topic.name, one.partition_index), 0)
@@ -162,6 +165,8 @@ def _group(
             elif vcid in offsets:
                 first = partitions[topic.name][one.partition_index].first_epoch
                 one.committed_leader_epoch = committed_epoch(one.committed_leader_epoch, first)
+            elif vcid and topic.name in awaiting:
+                one.error_code = Error.UNSTABLE_OFFSET_COMMIT  # Clients ask again [C1102].
     return FetchedGroup(group_id=request.group_id, topics=fetched)
 
 

@@ -50,6 +50,7 @@ class Topic:
         active: The names of those that were activated (``topic_settings.NEED_ACTIVATION``).
         inherited_retention_ms: The cluster's default, if the topic follows it.
         replication_factor: The factor that it has declared (``topics/replicas.py``).
+        awaits_offsets: It is a mirror whose groups have not been copied yet.
     """
 
     name: str
@@ -58,6 +59,7 @@ class Topic:
     active: frozenset[str] = frozenset()
     inherited_retention_ms: str | None = None
     replication_factor: int = 1
+    awaits_offsets: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

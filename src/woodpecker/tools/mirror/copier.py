@@ -14,8 +14,8 @@ from woodpecker.base.runtime.waves import in_pool, together
 from woodpecker.errors import Conflict, Unavailable, WoodpeckerError
 from woodpecker.kafka.topics.topic_ids import FOREIGN, vcid_in
 from woodpecker.streaming.core.channels.topic_policy import policy_of
-from woodpecker.streaming.core.mirror.source import source_of
-from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.core.mirror.source import OFFSETS_PENDING, awaits_offsets, source_of
+from woodpecker.streaming.requests import ChangeChannel, Channel
 from woodpecker.tools.mirror.contents import has_diverged, keys_problem
 from woodpecker.tools.mirror.core.completeness import Watch
 from woodpecker.tools.mirror.core.rules import (
@@ -78,6 +78,7 @@ class _Followed:
     read_ms: float
     watch: Watch
     positions: list[Position]
+    awaits_offsets: bool
 
 
 class Copier:
@@ -357,7 +358,9 @@ class Copier:
             Position(there=one, here=own, topic_id=topic.id, watch=watch, allows_gaps=allows_gaps)
             for one, own in list(pairs.items())[len(positions) :]
         ]
-        self._topics[topic.name] = _Followed(settings, now_ms, watch, positions)
+        self._topics[topic.name] = _Followed(
+            settings, now_ms, watch, positions, awaits_offsets(here.attributes)
+        )
         self._vcids[topic.name] = here.vcid
 
     def _watch(self, topic: SourceTopic, here: Channel | None, settings: CopiedSettings) -> Watch:
@@ -511,10 +514,27 @@ class Copier:
                 self._needs_retry = True
 
     async def _copy_groups(self) -> None:
+        """Copy all groups, and let consumers without an offset start in new topics [C1102]."""
         placed = [one for one in self._positions if one.first_end >= 0]
+        # An offset is lowered to the copy's end, which must therefore have reached the start.
+        awaiting = {
+            name: topic.positions
+            for name, topic in self._topics.items()
+            if topic.awaits_offsets
+            and all(one.first_end >= 0 and one.copied >= one.start for one in topic.positions)
+        }
         await self._groups.copy(
             {(one.there.topic, one.there.number): (one.here, one.copied) for one in placed}
         )
+
+        async def release(name: str) -> None:
+            topic = self._topics.get(name)
+            if topic is not None and topic.positions is awaiting[name]:
+                request = ChangeChannel(name=name, without=(OFFSETS_PENDING[0],))
+                await self._link.mirrors.change(request)
+                topic.awaits_offsets = False
+
+        await in_pool(release, list(awaiting), AT_ONCE)
 
     # --- errors ---
 

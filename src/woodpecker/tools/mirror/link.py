@@ -32,6 +32,7 @@ from woodpecker.streaming.core.channels.topic_attributes import settings_of
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.mirror.source import (
     ADDED,
+    OFFSETS_PENDING,
     SERVERS,
     MirrorSource,
     former_source_of,
@@ -120,6 +121,7 @@ class Link:
             new = create_request(
                 topic.name, count, settings.values, topic.replication_factor, self.runtime.token()
             )
+            new = replace(new, attributes=(*new.attributes, OFFSETS_PENDING))
             return await self.mirrors.create(new, MirrorSource(servers=servers, topic_id=topic.id))
         changed = changes(settings_of(here.attributes, here.retention_age_s), settings.values)
         request = change_request(topic.name, changed)

@@ -11,8 +11,13 @@ from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.tools.mirror.kit import ALL, Pair, a_pair, messages_of
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
-from woodpecker.kafka.wire.errors import KafkaRefusal
-from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
+from woodpecker.kafka.wire.errors import Error, KafkaRefusal
+from woodpecker.kafka.wire.groups_api import (
+    DeleteGroupsRequest,
+    DescribeGroupsRequest,
+    OffsetFetchRequest,
+    OffsetFetchTopic,
+)
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.streaming.codec.kafka_records import Record, pack
 from woodpecker.testing.virtual import on_virtual_time
@@ -372,3 +377,46 @@ async def test_a_group_that_subscribes_in_the_source_is_a_consumer_group_here():
         await pair.copy()
         assert await types() == ["", "consumer"]
         assert [one.state for one in (await pair.status())[1]] == ["caught up"] * 2
+
+
+async def first_offset(pair, group):
+    """Return the offset and the error that a consumer gets when it starts here."""
+    topics = [OffsetFetchTopic(name="t", partition_indexes=[0])]
+    answer = await pair.here.ask(OffsetFetchRequest(group_id=group, topics=topics))
+    found = answer.topics[0].partitions[0]
+    return found.committed_offset, found.error_code
+
+
+@on_virtual_time
+async def test_an_early_consumer_waits_until_the_groups_are_copied():
+    async def refuse_groups(request):
+        if isinstance(request, OffsetFetchRequest):
+            raise Unavailable("the coordinator is down")
+
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0", b"1"))
+        await commit(pair.there, "g", "t", 1)
+        pair.before_request = refuse_groups
+        async with pair.running():
+            await asyncio.sleep(20)
+            assert len(await pair.messages("t")) == 2
+            assert await first_offset(pair, "g") == (-1, Error.UNSTABLE_OFFSET_COMMIT)
+        del pair.before_request
+        async with pair.running():
+            await asyncio.sleep(6)
+            assert await first_offset(pair, "g") == (1, Error.NONE)
+            assert await first_offset(pair, "new") == (-1, Error.NONE)
+
+
+@pytest.mark.parametrize("end", ["one copy", "forced promotion"])
+@on_virtual_time
+async def test_no_consumer_waits_for_a_copier_that_has_ended_for_good(end):
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0"))
+        async with pair.running():
+            assert await first_offset(pair, "new") == (-1, Error.UNSTABLE_OFFSET_COMMIT)
+        if end == "one copy":
+            await pair.copy()
+        else:
+            await promotion.force(pair.mirrors, await pair.mirrors.topics())
+        assert await first_offset(pair, "new") == (-1, Error.NONE)

@@ -23,6 +23,9 @@ FORMER_TOPIC_ID = "woodpecker.mirror.former-topic-id"
 _BEGAN_MIRRORED = ("woodpecker.mirror.partition", "created as a mirror")
 # This partition is newer than the mirror, so none of its messages may be skipped [C196].
 ADDED = ("woodpecker.mirror.added", "after the mirror was created")
+# [C1102] A copier creates a topic with this attribute, and removes it once it has copied all groups.
+# Until then, a consumer that finds no offset must wait, because a reset might skip messages.
+OFFSETS_PENDING = ("woodpecker.mirror.offsets", "not copied yet")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +54,11 @@ def source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | None:
     return MirrorSource(servers=found.get(SERVERS, ""), topic_id=found[TOPIC_ID])
 
 
+def awaits_offsets(attributes: Attributes) -> bool:
+    """Return whether a group that has no offset in a topic may still get its first copy [C1102]."""
+    return OFFSETS_PENDING in attributes and source_of(attributes) is not None
+
+
 def former_source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | None:
     """Return the source from which a topic was last promoted. Releases before 0.2.0 kept none."""
     found = dict(attributes)
@@ -62,7 +70,8 @@ def former_source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | No
 def without_source(attributes: Attributes) -> Attributes:
     """Return the attributes of a topic after its promotion."""
     source = source_of(attributes)
-    kept = {name: value for name, value in attributes if name not in (SERVERS, TOPIC_ID)}
+    dropped = (SERVERS, TOPIC_ID, OFFSETS_PENDING[0])
+    kept = {name: value for name, value in attributes if name not in dropped}
     return tuple((kept if source is None else kept | _as_former(source)).items())
 
 
