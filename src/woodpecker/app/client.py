@@ -33,6 +33,7 @@ from woodpecker.app.store.marker import (
     check_metadata,
     check_store,
     lost_marker,
+    refuse_failed_race,
     store_at,
 )
 from woodpecker.app.store.pairing import PairingNotes
@@ -77,6 +78,7 @@ SHARED_BUFFER_TIMEOUT_S = 60.0
 _log = logging.getLogger("woodpecker.client")
 
 _allows_lost_metadata = ContextVar("allows_lost_metadata", default=False)
+_allows_failed_race = ContextVar("allows_failed_race", default=False)
 _shared_memory: dict[str, tuple[MemoryBucket, MemoryRecords]] = {}
 
 
@@ -179,6 +181,16 @@ def allowing_lost_metadata() -> Iterator[None]:
         _allows_lost_metadata.reset(before)
 
 
+@contextmanager
+def allowing_failed_race() -> Iterator[None]:
+    """Let the clients that open inside the block write to a bucket that has failed a race."""
+    before = _allows_failed_race.set(True)
+    try:
+        yield
+    finally:
+        _allows_failed_race.reset(before)
+
+
 def cluster_of(client: Client) -> Cluster:
     """Return the LogStore cluster of an open client's store, for the command line and tools."""
     parts = client.environment.adapters
@@ -273,6 +285,8 @@ class _Parts:
     async def open(self) -> Environment:
         try:
             metadata, marker = await self._open_checked()
+            if not (self._read_only or _allows_failed_race.get()):
+                refuse_failed_race(marker, self._settings.url)
         except BaseException:
             await self.close()
             raise

@@ -22,6 +22,7 @@ from prometheus_client.registry import Collector
 
 from woodpecker import __version__
 from woodpecker.app.client import check_for_server, connect, race_again
+from woodpecker.app.store.marker import store_race_result
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.retry import Backoff
 from woodpecker.base.runtime.runtime import SystemRuntime
@@ -50,6 +51,7 @@ from woodpecker.server.tally import Tally
 CLOSE_TIMEOUT_S = 20.0
 # SeaweedFS makes the loser of a race wait for seconds, which must not delay every start.
 RACE_WAIT_S = 0.5
+RACE_RESULT_S = 5.0  # the longest that storing a failed race may delay the end
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 Facts = TypeVar("Facts")
@@ -248,6 +250,11 @@ class Process(Generic[Facts]):
             # Trouble with the bucket proves nothing, and the roles report it.
             with suppress(WoodpeckerError):
                 if fault := await race_again(store):
+                    with suppress(WoodpeckerError, TimeoutError):
+                        async with asyncio.timeout(RACE_RESULT_S):
+                            await store_race_result(
+                                store.environment.catalog.store, has_failed=True
+                            )
                     self.fail(InvalidRequest(fault))
 
         racing = self.runtime.spawn(race(), "race of conditional writes")

@@ -345,6 +345,7 @@ STORE_MARKER = records.StoreMarker(store_id=LOG_ID)
 # The marker of a store at feature level 5.
 UPGRADED_MARKER = records.StoreMarker(store_id=LOG_ID, sealing="auto")
 NOTING_MARKER = records.StoreMarker(store_id=LOG_ID, notes_journals=True)
+RACED_MARKER = records.StoreMarker(store_id=LOG_ID, sealing="auto", failed_race=True)
 PAGE = (SEGMENT,)
 UPPER_PAGE = (PAGE_REF,)
 
@@ -590,6 +591,11 @@ JSON = [
         file="store-journals.v1.json",
         make=lambda: records.encode_store_marker(NOTING_MARKER),
         value=NOTING_MARKER,
+    ),
+    Golden(
+        file="store-race.v1.json",
+        make=lambda: records.encode_store_marker(RACED_MARKER),
+        value=RACED_MARKER,
     ),
     Golden(
         file="store-sealing.v1.json",

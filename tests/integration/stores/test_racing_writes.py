@@ -77,20 +77,45 @@ async def test_no_log_moves_there(gateway):
             await log.alter(storage=gateway.url)
 
 
+async def command(gateway, seaweed, *words):
+    argv, env = [*COMMAND, "--store", gateway.url, *words], clean_env(**seaweed.credentials)
+    return await asyncio.to_thread(
+        subprocess.run, argv, env=env, capture_output=True, text=True, timeout=90
+    )
+
+
+async def assert_refuses_writers(gateway):
+    with pytest.raises(wp.InvalidRequest, match=r"simultaneous writes .* `woodpecker doctor`"):
+        await wp.connect(gateway.url, background=False).open()
+
+
 @pytest.mark.slow
-async def test_an_existing_store_fails_the_doctor_and_stays_readable(gateway, seaweed):
+async def test_a_store_that_fails_the_doctor_is_only_read_until_it_passes(
+    gateway, seaweed, tmp_path
+):
     async with wp.connect(gateway.url, background=False) as client:
         log = await client.create_log("orders")
         async with log.open_writer() as writer:
             await writer.append(b"paid")
     gateway.careless = CREATE
-    argv, env = [*COMMAND, "--store", gateway.url, "doctor"], clean_env(**seaweed.credentials)
-    told = await asyncio.to_thread(subprocess.run, argv, env=env, capture_output=True, text=True)
+    told = await command(gateway, seaweed, "doctor")
     assert told.returncode
     assert "simultaneous writes" in told.stdout
-    async with wp.connect(gateway.url, background=False) as client:
+    await assert_refuses_writers(gateway)
+    async with wp.connect(gateway.url, read_only=True) as client:
         log = await client.open_log("orders")
         assert [entry.payload async for entry in log.read()] == [b"paid"]
+
+    told = await command(gateway, seaweed, "backup", str(tmp_path / "backup"))
+    assert not told.returncode, told.stderr
+    # Only a backup that could write has noted itself.
+    assert any(info.key.startswith("meta/backup") for info in await listing(gateway.behind, ""))
+    gateway.careless = ""
+    await assert_refuses_writers(gateway)
+    told = await command(gateway, seaweed, "doctor")
+    assert not told.returncode, told.stdout
+    async with wp.connect(gateway.url, background=False) as client:
+        await client.create_log("more")
 
 
 async def test_no_server_runs_on_an_existing_store(gateway, seaweed):
@@ -98,9 +123,7 @@ async def test_no_server_runs_on_an_existing_store(gateway, seaweed):
         pass
     gateway.careless = CREATE
     flags = "--port", str(free_port()), "--kafka", "off", "--http", f"127.0.0.1:{free_port()}"
-    argv, env = [*COMMAND, "--store", gateway.url, "up", *flags], clean_env(**seaweed.credentials)
-    told = await asyncio.to_thread(
-        subprocess.run, argv, env=env, capture_output=True, text=True, timeout=90
-    )
+    told = await command(gateway, seaweed, "up", *flags)
     assert told.returncode == 3
     assert "simultaneous writes" in told.stderr
+    await assert_refuses_writers(gateway)

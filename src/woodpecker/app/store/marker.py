@@ -121,11 +121,39 @@ async def allow_indexing(metadata: MetadataStore) -> None:
 
     Raises: Unavailable, OutcomeUnknown.
     """
+    await _change(metadata, lambda marker: replace(marker, sealing="auto"))
+
+
+async def store_race_result(metadata: MetadataStore, *, has_failed: bool) -> None:
+    """Make the clients that connect from now on refuse to write, or end that [C1103].
+
+    Raises: Unavailable, OutcomeUnknown.
+    """
+    await _change(metadata, lambda marker: replace(marker, failed_race=has_failed))
+
+
+async def has_failed_race(metadata: MetadataStore) -> bool:
+    """Return whether writers are refused because of a race. Raises: Unavailable."""
+    marker = await _in_metadata(metadata)
+    return marker is not None and marker.failed_race
+
+
+def refuse_failed_race(marker: StoreMarker, url: str) -> None:
+    """Raise InvalidRequest if the store's bucket is known to let two writers win [C1103]."""
+    if marker.failed_race:
+        raise InvalidRequest(
+            f"{url} has accepted two simultaneous writes of one key, so it can lose acknowledged "
+            "data and may only be read. Move the store with `woodpecker backup`, or upgrade that "
+            "server and run `woodpecker doctor`"
+        )
+
+
+async def _change(metadata: MetadataStore, change: Callable[[StoreMarker], StoreMarker]) -> None:
     while record := await metadata.get(METADATA_KEY):
         marker = records.decode_store_marker(record.value, where=f"{metadata.url}#{METADATA_KEY}")
-        if marker.sealing == "auto":
+        if (changed := change(marker)) == marker:
             return
-        value = records.encode_store_marker(replace(marker, sealing="auto"))
+        value = records.encode_store_marker(changed)
         with suppress(Conflict):
             await metadata.put(METADATA_KEY, value, expect=record.version)
 

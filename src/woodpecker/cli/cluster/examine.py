@@ -8,8 +8,9 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from woodpecker.app.client import open_objects
+from woodpecker.app.client import allowing_failed_race, open_objects
 from woodpecker.app.store.directory import refuse_directory_on_windows
+from woodpecker.app.store.marker import has_failed_race, store_race_result
 from woodpecker.app.store.urls import as_url
 from woodpecker.base.host.filesystems import is_local
 from woodpecker.base.host.home import expanded
@@ -141,9 +142,34 @@ async def _examine_objects(
             await probe_clock(objects, found)
         settings = parse_store_url(url)
         if found.is_usable and settings.scheme not in {"file", "memory"}:
-            await probe_races(settings, found, holds_metadata=holds_metadata)
+            has_failed = await probe_races(settings, found, holds_metadata=holds_metadata)
+            if has_failed is not None:
+                await _store_race_result(session, found, has_failed=has_failed)
     finally:
         await objects.close()
+
+
+async def _store_race_result(session: Session, found: Findings, *, has_failed: bool) -> None:
+    """Stop or admit the writers of an existing store [C1103].
+
+    Only this admits them again. A server that is restarted in a loop would pass a race by luck.
+    """
+    try:
+        async with session.connect(reads=True) as client:
+            if await has_failed_race(client.environment.catalog.store) == has_failed:
+                return
+    except WoodpeckerError:
+        return  # There is no store yet, or its own check reports the error.
+    try:
+        session.writable()
+        with allowing_failed_race():
+            async with session.connect() as client:
+                await store_race_result(client.environment.catalog.store, has_failed=has_failed)
+    except WoodpeckerError as error:
+        found.add("writers", ok=False, detail=f"the race's result could not be stored: {error}")
+    else:
+        refused = "new ones are refused until this check passes: stop those that still run"
+        found.add("writers", ok=None, detail=refused if has_failed else "they are admitted again")
 
 
 async def _examine_nodes(session: Session, found: Findings) -> None:

@@ -141,13 +141,17 @@ async def probe_conditions(objects: ObjectStore, found: Findings, *, holds_metad
         found.add("delete", ok=False, detail=f"{undeleted.code}: {undeleted}")
 
 
-async def probe_races(bucket: StoreSettings, found: Findings, *, holds_metadata: bool) -> None:
-    """Check that a bucket also honours the conditions of writes that arrive together."""
+async def probe_races(
+    bucket: StoreSettings, found: Findings, *, holds_metadata: bool
+) -> bool | None:
+    """Race conditional writes, and return whether two have won, or None if that is unknown."""
     try:
         fault = await race_bucket(bucket, SystemRuntime(), swaps=holds_metadata)
     except WoodpeckerError as error:
-        fault = f"{error.code}: {error}"
+        found.add("racing writes", ok=False, detail=f"{error.code}: {error}")
+        return None
     found.add("racing writes", ok=fault is None, detail=fault or "no race had two winners")
+    return fault is not None
 
 
 async def probe_speed(objects: ObjectStore, found: Findings) -> None:

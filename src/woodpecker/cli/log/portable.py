@@ -68,12 +68,15 @@ def import_(ctx: typer.Context, name: Name, file: File) -> None:
 
 def copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run a copy with a client that can place holds, or with a read-only one if writing is not allowed."""
+    from woodpecker.app.client import allowing_failed_race
     from woodpecker.errors import WoodpeckerError
 
     async def main() -> T:
         async with AsyncExitStack() as stack:
             try:
-                client = await stack.enter_async_context(session.connect())
+                # A copy is the way to leave such a bucket, and is incomplete without its holds.
+                with allowing_failed_race():
+                    client = await stack.enter_async_context(session.connect())
             except WoodpeckerError:
                 client = await stack.enter_async_context(session.connect(reads=True))
             return await work(client)

@@ -81,12 +81,15 @@ class StoreMarker:
             it, and older versions ignore it.
         notes_journals: a version that notes its journals has created the store [C630]. Only the
             marker in the bucket has it.
+        failed_race: the bucket has let two conditional writes win [C1103]. Only the marker in the
+            metadata has it, and older versions ignore it.
     """
 
     store_id: str
     format: int = 1
     sealing: str = "rewrite"
     notes_journals: bool = False
+    failed_race: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -286,6 +289,8 @@ def encode_store_marker(value: StoreMarker) -> bytes:
         del plain["sealing"]
     if not value.notes_journals:
         del plain["notes_journals"]
+    if not value.failed_race:
+        del plain["failed_race"]
     return encode("store", plain, MAX_RECORD_BYTES)
 
 
