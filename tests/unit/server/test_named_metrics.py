@@ -404,3 +404,20 @@ async def test_the_report_of_a_sink_becomes_metrics_that_outlive_it():
             meter = cluster.meters["a"].sinks
             await meter.measure(list(cluster.leaders().values()))
         assert sum(sum(one.values()) for one in meter.stops.current()) == 1
+
+
+@on_virtual_time
+async def test_a_channel_that_is_named_like_a_partition_is_counted_by_itself():
+    async with a_cluster() as cluster:
+        await cluster.fill("db", 1, 2)
+        separate = await cluster.fill("db:5432", 4)
+        async with separate.subscribe("jobs", shared=True, start="earliest"):
+            pass
+        async with separate.subscribe("audit", start="earliest"):
+            pass
+        await cluster.commit("g", "db:5432", {0: 1})
+        counts = await cluster.soon(MESSAGES, "topic")
+        assert (counts["db"], counts["db:5432"]) == (3, 4)
+        assert cluster.now(SIZE, "topic").keys() - {OTHERS} == {"db", "db:5432"}
+        assert cluster.now(LAG, "topic")["db:5432"] == 8
+        assert cluster.now(GROUP_LAG, "topic")["db:5432"] == 3

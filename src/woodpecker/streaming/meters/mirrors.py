@@ -8,7 +8,6 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.mirror.health import decode, stop_reason_of
 from woodpecker.streaming.meters.board import Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.partition_ends import topic_of
 
 
 class MirrorMeter:
@@ -45,7 +44,7 @@ class MirrorMeter:
         for vcid, last in dict(fold.mirrors).items():
             if (channel := fold.vchannels.get(vcid)) is None:
                 continue
-            topic = topic_of(channel.name)
+            topic = await catalog.counted_under(vcid, channel.name)
             # A partition that is not known to have been complete counts from its creation.
             since_ms = decode(last.health_code).complete_ms or channel.tick // 1000
             ages[topic,] = max(ages.get((topic,), 0), (now_ms - since_ms) // 1000)

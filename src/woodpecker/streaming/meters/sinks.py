@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.meters.board import Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.tables.iceberg.core import reports
 from woodpecker.tables.iceberg.core.names import table_of
 
@@ -37,7 +36,7 @@ class SinkMeter:
         for (vcid, name), row in list(fold.subscriptions.items()):
             report, channel = reports.decode(row.holder), fold.vchannels.get(vcid)
             if report and channel and (table := table_of(name)):
-                labels = table, topic_of(channel.name)
+                labels = table, await leader.context.catalog.counted_under(vcid, channel.name)
                 misfits[labels] += report.tally.misfits
                 rises[labels] += report.tally.is_rising
                 stops[labels] += report.stop_reason(now_s) is not None

@@ -18,7 +18,6 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.holders import find_holders
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.streaming.node.read.locating import offset_at
 
 LOOKUP_GAP_MS = 20.0
@@ -84,15 +83,18 @@ class SubscriptionMeter:
 
     async def _lags_in(self, leader: PchannelLeader) -> Counter[Labels]:
         fold, lags = leader.sequencer.fold, Counter[Labels]()
+        topic_of = leader.context.catalog.counted_under
         for (vcid, name), done in leader.subscriptions.all_positions().items():
             if vcid in fold.offsets and (lag := self._lag_of(leader, vcid, name, done)) is not None:
-                lags[name[:NAME_MAX_CHARS], topic_of(fold.vchannels[vcid].name), "ordinary"] += lag
+                topic = await topic_of(vcid, fold.vchannels[vcid].name)
+                lags[name[:NAME_MAX_CHARS], topic, "ordinary"] += lag
             await self._turns.step()
         for vcid, name in list(fold.queues):
             if (queue := leader.queues.find(vcid, name)) is not None:
                 found = queue.describe()
                 lag = found.waiting + found.running + found.delayed
-                lags[name[:NAME_MAX_CHARS], topic_of(fold.vchannels[vcid].name), "shared"] += lag
+                topic = await topic_of(vcid, fold.vchannels[vcid].name)
+                lags[name[:NAME_MAX_CHARS], topic, "shared"] += lag
             await self._turns.step(5)
         return lags
 

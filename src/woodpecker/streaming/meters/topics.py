@@ -9,7 +9,6 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.meters.board import OTHERS, Board, Labels, Turns, shown_as
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.partition_ends import topic_of
 from woodpecker.streaming.node.upkeep.metrics import Traffic
 
 Totals = tuple[int, int, int]  # messages written, their bytes, and messages delivered
@@ -44,7 +43,10 @@ class TopicMeter:
         for leader in dict.fromkeys((*self._leaders, *leaders)):
             for vcid, traffic in leader.counts.take_traffic().items():
                 channel = leader.sequencer.fold.vchannels.get(vcid)
-                name = others if channel is None else shown_as((topic_of(channel.name),), named)
+                name = others
+                if channel is not None:
+                    topic = await leader.context.catalog.counted_under(vcid, channel.name)
+                    name = shown_as((topic,), named)
                 totals[name] = _plus(totals[name], traffic)
                 await self._turns.step()
         self.totals, self._leaders, self._log_bounds = totals, leaders, bounds
@@ -52,7 +54,9 @@ class TopicMeter:
     async def _sizes_in(self, leader: PchannelLeader) -> Counter[Labels]:
         fold, sizes = leader.sequencer.fold, Counter[Labels]()
         for vcid, channel in dict(fold.vchannels).items():
-            sizes[topic_of(channel.name),] += occupied_bytes(fold, vcid, earliest=leader.earliest)
+            size_bytes = occupied_bytes(fold, vcid, earliest=leader.earliest)
+            topic = await leader.context.catalog.counted_under(vcid, channel.name)
+            sizes[topic,] += size_bytes
             await self._turns.step()
         return sizes
 
