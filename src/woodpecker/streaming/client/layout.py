@@ -21,6 +21,7 @@ from woodpecker.streaming.client.connection.calls import (
 )
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.values import (
     NO_STOP,
     EndForm,
@@ -148,6 +149,13 @@ class Layout:
         if not 0 <= (index := origin.number - self.first_number) < len(self.partitions):
             raise InvalidRequest(origin.differs_from(self.first.name))
         return index
+
+    async def is_still_mirror(self) -> bool:
+        """Return whether the channel was opened as a mirror, and is not known to be promoted."""
+        if source_of(self.first.attributes) is None:
+            return False
+        found = await self._locate(waits=False)
+        return found is None or any(source_of(info.attributes) for info in found.channels)
 
     async def may_have_several(self) -> bool:
         """Return False only if the channel is known to have a single partition."""

@@ -116,6 +116,9 @@ class Channel(Layout):
     async def confirmed(self):
         self.extend(await self._ask(self._infos()))
 
+    async def _locate(self, *, waits):
+        return requests.Channels(channels=await self._ask(self._infos()[:1]))
+
     async def points(self):
         await self.confirmed()
         return [requests.ReadPoint(position=Position(one.next_seq)) for one in self.leaders]

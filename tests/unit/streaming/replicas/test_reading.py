@@ -295,6 +295,17 @@ async def test_a_copy_that_may_still_come_is_waited_for(reason, caplog):
 
 
 @on_virtual_time
+async def test_a_copy_that_a_promoted_mirror_lacks_ends_the_replica():
+    channel = Channel(2, attributes=MirrorSource(servers="source:9092", topic_id="t").attributes)
+    async with channel.followed():
+        channel.barrier(1, [0, 1], written=[0])
+        assert await channel.applied(10) == []
+        channel.attributes = ()
+        with pytest.raises(wp.Corrupt, match=r"skip_barriers=\[1\]"):
+            await channel.applied(10)
+
+
+@on_virtual_time
 async def test_a_barrier_that_completes_while_it_is_checked_is_no_damage():
     async with Channel(2).followed() as channel:
         channel.barrier(1, [0, 1], written=[0])

@@ -23,7 +23,6 @@ from woodpecker.streaming.client.read.consumer import Asked
 from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.channels.growth import count_at
-from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.read import replica_order
 from woodpecker.streaming.core.read.replica_order import Barrier, Front, Fronts, rank
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Stop
@@ -415,11 +414,11 @@ class OrderedReader:
 
     async def _check_barrier(self, barrier: Barrier, points: dict[Barrier, list[Position]]) -> None:
         """Raise Corrupt if a partition will never reach a barrier [C854]."""
-        # A mirror's barriers have the ids of another cluster, and its copies may come at any time.
-        if barrier not in self._stopped.values() or source_of(self._layout.first.attributes):
+        if barrier not in self._stopped.values():
             return
         if barrier not in points:
-            if not await is_finished(self._env, barrier.id):
+            # A mirror's barriers have the ids of another cluster, and copies may come at any time.
+            if await self._layout.is_still_mirror() or not await is_finished(self._env, barrier.id):
                 return
             if barrier.partitions[-1] >= len(self._layout.partitions):
                 self._layout.doubt()
