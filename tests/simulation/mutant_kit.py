@@ -46,7 +46,7 @@ THEMES = {
     "deposed": "stream_owners_prove_nothing stream_opens_without_a_claim "
     "stream_terms_start_at_the_clock stream_timers_are_not_armed_again",
     "resets": "stream_kafka_repeats_are_new stream_repeats_are_new stream_client_forgets_the_index stream_attaches_one_below "
-    "stream_cursors_hold_done stream_index_leads_beyond "
+    "stream_index_leads_beyond "
     "stream_acks_when_sequenced stream_signals_what_is_in_flight stream_suppresses_by_own_seq "
     "stream_reads_from_the_position stream_done_is_what_was_handed_out",
     "checkpoints": "stream_checkpoints_run_ahead stream_checkpoints_without_sessions "
@@ -55,13 +55,13 @@ THEMES = {
     "abandoned": "kafka_takes_abandoned_requests kafka_archive_passes_open_transactions",
     "tombstones": "kafka_tombstones_go_at_once kafka_compaction_keeps_the_oldest",
     "joins": "kafka_join_renews_checksums kafka_join_copies_unchecked kafka_join_is_not_read_back "
-    "kafka_join_has_a_wrong_index kafka_joins_before_the_upgrade kafka_purge_takes_one_more",
+    "kafka_join_has_a_wrong_index kafka_purge_takes_one_more",
     "ailing": "kafka_blames_everybody kafka_forgets_a_relapse kafka_gives_logs_to_the_sick",
     "heirs": "kafka_parent_deletes_shared_objects kafka_parent_trims_for_itself_alone",
     "deletions": "stream_writes_into_what_is_deleted stream_rights_are_for_ever "
     "stream_rights_are_not_asked_for",
     "impatient": "stream_client_takes_cut_for_unwritten",
-    "broadcasts": "stream_broadcast_locks_are_not_rebuilt stream_broadcasts_repeats "
+    "broadcasts": "stream_broadcasts_are_not_resumed stream_broadcasts_repeats "
     "stream_broadcast_floor_is_too_high stream_barriers_overtake",
 }
 # Likewise, the fields of a plan without which a mutant has no effect.
@@ -71,8 +71,6 @@ NEEDS = {
     "nodes_never_close": ("impatient_nodes",),
     "register_not_folded": ("producers",),
     "stream_child_has_no_subscriptions": ("splits",),
-    "stream_cursors_hold_done": ("migrate_s",),
-    "stream_migrates_no_subscription": ("migrate_s", "subscribers"),
     "stream_subscriptions_hold_nothing": ("retention_age_s",),
 }
 DRAWS = {

@@ -17,6 +17,7 @@ from woodpecker.base.security.keyring import Keyring
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.metadata.features import require_served_level
 from woodpecker.streaming.metadata.notes import notes_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -82,6 +83,16 @@ async def kafka_addresses(store: Client) -> dict[str, list[tuple[str, int]]]:
         for broker in known.brokers
         if broker.node in nodes and broker.addresses
     }
+
+
+async def access_to_change(store: Client) -> AccessRecords:
+    """Like ``access_of``, for a command that changes them.
+
+    Raises: InvalidRequest: older members may run, which could not read what this version writes.
+    """
+    env = store.environment
+    await require_served_level(StreamRecords(env.catalog.store, env.runtime))
+    return access_of(store)
 
 
 def access_of(store: Client) -> AccessRecords:

@@ -28,13 +28,13 @@ from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.channels.modes import RESUME, journals_problem, pin_of, pinned_names
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.features import INDEXED_SEGMENTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.features import find_level, refuse_unknown_level
+from woodpecker.streaming.metadata.features import require_served_level
 from woodpecker.streaming.metadata.notes import ServiceNotes
+from woodpecker.streaming.metadata.older_store import raise_older_store
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
@@ -116,6 +116,7 @@ class Member:
         spent: Spent | None = None,
     ) -> None:
         env, self._roles = client.environment, roles
+        self._client, self._settings = client, settings
         records = self._records = StreamRecords(env.catalog.store, env.runtime)
         unproven = ReachabilityProbe(records, dialer, address)
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
@@ -223,16 +224,17 @@ class Member:
         return Proven(process=proof.process, token=proof.token)
 
     async def start(self) -> None:
-        """Load the access rules, register the node and start the coordinator.
+        """Raise an older store, load the access rules, register the node and start the coordinator.
 
         Raises:
             Unavailable, OutcomeUnknown: the store is unreachable; try again.
             Conflict: this is a standalone service, and another one is running.
-            InvalidRequest: a restore into this store has not finished, or its feature level is
-                too high.
+            InvalidRequest: a restore into this store has not finished, its feature level is too
+                high, or a member of a release that is too old is running.
         """
         await refuse_unfinished_restore(self._records.store)
-        await refuse_unknown_level(self._records)
+        await raise_older_store(self._client, self.stamps, self._settings)
+        await require_served_level(self._records)
         # A member of a cluster repeats its start, but a program that embeds the service may not.
         await self.access.start(
             self.authorizer.follow, self.authorizer.distrust_rules, needs_bucket=self._sole is None
@@ -285,10 +287,7 @@ class PchannelLogs:
 
     async def make(self, name: str) -> str:
         """Create the log unless it exists, and return its id. Raises: WoodpeckerError."""
-        options = {**self._options, **await self._mode(name)}
-        env = self._client.environment
-        level = await find_level(StreamRecords(env.catalog.store, env.runtime))
-        options["sealing"] = "auto" if level >= INDEXED_SEGMENTS else "rewrite"
+        options = {**self._options, **await self._mode(name), "sealing": "auto"}
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 

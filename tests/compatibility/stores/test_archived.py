@@ -20,13 +20,9 @@ from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.kafka_records import unpack
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
-from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.node import leader as leader_module
+from woodpecker.streaming.node.archive.archiver import Archiver
 
 HERE = Path(__file__).parent
 STORES = {
@@ -89,7 +85,7 @@ async def everything(ports, topics):
 async def archive_and_trim(leader):
     """Returns how many messages are then only in slices."""
     fold = leader.sequencer.fold
-    while fold.features < ARCHIVE or (fold.uncopied and is_archived(fold)):
+    while fold.uncopied and is_archived(fold):
         await asyncio.sleep(0.01)
     point = needed_from(fold)
     await leader.settled()
@@ -108,21 +104,22 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
     monkeypatch.setattr(console, "SEARCH_MS", 60_000)
     monkeypatch.setattr("woodpecker.server.console.messages.LOOK_FOR_MS", 60_000)
     monkeypatch.setattr("woodpecker.server.console.slow_reads.WAIT_S", 600)
-    monkeypatch.setattr(leader_module, "LOOK_AT_LEVEL_MS", 10)
+    may_archive, keep_copying = asyncio.Event(), Archiver.keep_copying
+
+    async def copy_later(archiver):
+        await may_archive.wait()
+        await keep_copying(archiver)
+
+    monkeypatch.setattr(Archiver, "keep_copying", copy_later)
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()
-        # The leaders begin at the store's own level, and must not keep what they found there.
-        for topic in topics:
-            await natively(await ports.streaming.open_channel(topic.name))
-        # Kafka's offsets exist from level 2 on, so the oldest store is first taken there.
-        await ports.groups._homes._records.change(FEATURES, lambda _: Features(level=2))
         before = await everything(ports, topics)
         assert sum(len(messages) for messages, _, _ in before.values()) > 20
         assert not any(o.leader.sequencer.fold.archives for o in node.owners.values() if o.leader)
 
         # A log with only one channel would not be archived.
         await ports.topics.create("neighbour", 2 * len(node.owners), {})
-        await raise_level(ports.groups._homes._records)
+        may_archive.set()
         async with asyncio.timeout(60):
             copied = [await archive_and_trim(owner.leader) for owner in node.owners.values()]
         assert sum(copied) >= 20
@@ -134,5 +131,5 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
             assert (await anext(subscription)).position == messages[0][0]
         first = messages[len(messages) // 2][0].seq
         kept = [one for one in messages if one[0].seq >= first]
-        assert (await channel.trim(first)).messages == len(messages) - len(kept)
+        assert (await channel.trim(first, force=True)).messages == len(messages) - len(kept)
         assert await natively(channel) == kept

@@ -15,9 +15,7 @@ from woodpecker.log.metadata.etcd_versions import revision_of
 from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.log.metadata.node_session import NodeSession as LogStoreSession
 from woodpecker.log.rules.membership import Load
-from woodpecker.streaming.codec.records import COUNTERS, NODES
-from woodpecker.streaming.core.records import Counters
-from woodpecker.streaming.metadata.features import raise_level
+from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
@@ -48,18 +46,12 @@ async def writes(store: EtcdMetadata, seconds: float) -> int:
     return revision_of(await store.put(f"meta/after-{first}", b"", expect=None)) - first - 1
 
 
-async def test_a_streaming_node_is_announced_once_all_members_understand_it(store):
+async def test_a_streaming_node_is_announced_and_writes_nothing(store):
     records = StreamRecords(store, RUNTIME)
-    await records.change(COUNTERS, lambda _: Counters(pchannels=1))  # a store of the first version
     session = StreamNodeSession(
         records, RUNTIME, "n1", settings=SETTINGS, on_change=ignore, on_lost=pytest.fail
     )
-    await session.register(address="h:1", features_max=2)
-    async with asyncio.timeout(20):
-        while (await records.load(NODES.key("n1"))).record.beat <= 1:
-            await asyncio.sleep(0.05)
-    assert await records.all_announced(NODES) == {}
-    await raise_level(records, 2)
+    await session.register(address="h:1")
     async with asyncio.timeout(20):
         while await records.all_announced(NODES) != {"n1": session.incarnation}:
             await asyncio.sleep(0.05)

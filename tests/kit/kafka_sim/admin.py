@@ -11,7 +11,6 @@ from tests.kit.kafka_sim.user import User
 from tests.kit.stream_sim.town import AGAIN_S
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.kafka.api.configs import SET, TOPIC
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.metadata.features import raise_level
@@ -27,7 +26,6 @@ class Admin(User):
         if self.plan.upgrade_s is not None:
             await asyncio.sleep(self.plan.upgrade_s)
             await self._upgrade()
-        self.ledger.has_level.set()
         while not self.machine.is_over:
             await asyncio.sleep(self.rng.random() * self.plan.admin_s)
             partition = self.rng.choice(self.ledger.alive)
@@ -72,7 +70,6 @@ class Admin(User):
                 raise
 
     async def _upgrade(self) -> None:
-        """Raise the level, and name each setting again so that it takes effect."""
         while True:
             try:
                 async with self.machine.client(background=False) as store:
@@ -81,19 +78,7 @@ class Admin(User):
                 break
             except (Unavailable, OutcomeUnknown):
                 await asyncio.sleep(AGAIN_S)
-        # Members cache the level for a second.
-        await asyncio.sleep(2)
         self.town.coverage["feature level raised"] += 1
-        for topic in self.plan.topics:
-            changes = [
-                topics_api.SettingChange(name=name, config_operation=SET, value=value)
-                for name, value in self._settings(topic).items()
-            ]
-            resource = topics_api.ChangedResource(
-                resource_type=TOPIC, resource_name=topic.name, configs=changes
-            )
-            request = topics_api.ChangeConfigsRequest(resources=[resource])
-            await self.kafka.to_anybody(request, lambda found: found.responses[0])
 
     async def _cut(self, partition: Partition) -> None:
         offset = self.rng.choice(list(partition.by_offset))

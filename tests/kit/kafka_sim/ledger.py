@@ -127,7 +127,6 @@ class Ledger:
 
     Attributes:
         has_topics: set once the topics exist.
-        has_level: set once the store has the newest feature level.
         is_deleting: whether somebody has asked to delete the doomed topic.
         rounds_s: when each steady writer last completed a round of all partitions.
     """
@@ -140,7 +139,6 @@ class Ledger:
         ]
         self.transactions: dict[int, Transaction] = {}
         self.has_topics = asyncio.Event()
-        self.has_level = asyncio.Event()
         # The highest leader epoch that any client has seen.
         self.epochs = Counter[Partition]()
         self.is_deleting = False

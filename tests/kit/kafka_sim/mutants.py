@@ -12,7 +12,6 @@ from tests.kit.sim.plan import KAFKA
 from woodpecker.kafka.connection import connection_order
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.slices import BlockCopier, joined_slice
-from woodpecker.streaming.core.archive import joining as joining_rules
 from woodpecker.streaming.core.archive import marks
 from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.cluster import sickness
@@ -107,11 +106,6 @@ def kafka_join_has_a_wrong_index() -> Patches:
         return joined_slice(vcid, old, [first, *blocks[1:]], *place)
 
     return [(joining, "joined_slice", early)]
-
-
-@mutant("nothing is joined below feature level 9", KAFKA)
-def kafka_joins_before_the_upgrade() -> Patches:
-    return [(joining_rules, "JOINS", 0)]
 
 
 @mutant("a purge keeps the message at the start", KAFKA)

@@ -9,8 +9,6 @@ from tests.kit.kafka_sim.ailments import OF_LINKS, OF_STORE
 from tests.kit.kafka_sim.ledger import Topic
 from tests.kit.stream_sim import plan as stream_plan
 
-from woodpecker.streaming.core.features import JOINS
-from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault, Weather
 
@@ -31,7 +29,7 @@ class KafkaPlan(stream_plan.Plan):
         topics: the first one keeps everything, and every transaction writes to it.
         users: a letter for each client, as in ``run.USERS``.
         late_share: the share of a transactional producer's requests that it gives up.
-        upgrade_s: when the store goes from ``first_level`` to the newest, or None if it starts there.
+        upgrade_s: when the store reaches the newest feature level, or None if it starts there.
         admin_s: the longest pause between two chances that records or a topic are deleted.
         tombstone_ms: ``delete.retention.ms`` of the compacted topics.
         ailment: a lasting fault of ``ailments.py``, which takes the place of all other faults.
@@ -44,7 +42,6 @@ class KafkaPlan(stream_plan.Plan):
     users: str = ""
     late_share: float = 0.0
     upgrade_s: float | None = None
-    first_level: int = COUNTING
     admin_s: float = 3.0
     tombstone_ms: int = 1_000
     ailment: str = ""
@@ -135,11 +132,11 @@ def _successors(plan: KafkaPlan) -> None:
 
 
 def _joins(plan: KafkaPlan) -> None:
-    """After an upgrade, slices are joined while records are deleted and members die."""
+    """Slices are joined while records are deleted and members die."""
     _calm(plan)
     plan.strikes, plan.progress = (Fault.KILLED_AT_REQUEST,), "join streamed"
     plan.topics, plan.users = (Topic(name=KEPT), Topic(name="cut", is_cut=True)), "kpgr"
-    plan.first_level, plan.upgrade_s, plan.admin_s, plan.active_s = JOINS - 1, 4.0, 1.0, 12.0
+    plan.admin_s, plan.active_s = 1.0, 12.0
     plan.settings = stream_plan.with_joins(plan.settings)
 
 

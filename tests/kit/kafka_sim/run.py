@@ -34,6 +34,7 @@ from tests.kit.stream_sim.operators import OperatorUser
 from tests.kit.stream_sim.town import Town
 
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.features import COUNTING
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.sim.weather import Fault, Weather
@@ -74,7 +75,8 @@ class KafkaCourse(Course):
         town, plan = self.town, self._kafka_plan
         if plan.upgrade_s is not None:
             records = StreamRecords(town.records, town.runtime)
-            await records.put(FEATURES, Features(level=plan.first_level), expect=None)
+            # The members first raise it to the oldest level that they serve.
+            await records.put(FEATURES, Features(level=COUNTING), expect=None)
         if any(topic.mode for topic in plan.topics):
             self._fleet.start(JOURNALS, "j")
             await self._fleet.wait_up()

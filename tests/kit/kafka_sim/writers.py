@@ -41,7 +41,6 @@ KEYS = (b"a", b"b", b"c", b"d")
 TOMBSTONES = 0.2
 # After these errors a real producer must be initialized again.
 FENCED = frozenset({Error.PRODUCER_FENCED, Error.INVALID_PRODUCER_EPOCH, Error.UNKNOWN_PRODUCER_ID})
-NEEDS_UPGRADE = Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 _CRC_AT, _COVERED_FROM = 17, 21
 
 
@@ -139,7 +138,6 @@ class TransactionalWriter(KafkaWriter):
     gives_up_requests = True
 
     async def run(self) -> None:
-        await self.ledger.has_level.wait()
         name = "shared" if self.plan.rivals else self.machine.name.partition(".")[0]
         self.transactional_id = self._name = name
         while not self.machine.is_over:
@@ -152,9 +150,7 @@ class TransactionalWriter(KafkaWriter):
             except Deleted:
                 continue
             except Failed as failed:
-                # A member that cannot reach the store has not heard of the upgrade.
-                is_early = self.plan.upgrade_s is not None and failed.error is NEEDS_UPGRADE
-                if failed.error not in FENCED and not is_early:
+                if failed.error not in FENCED:
                     raise
                 self.town.coverage["transactional producer fenced"] += 1
                 await self.pause()

@@ -11,9 +11,6 @@ from woodpecker.bench.distant.members import PAYLOAD, cost_per_month, three_memb
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.errors import Unavailable
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS
 
 SETTLE_S = 10.0
@@ -25,21 +22,16 @@ class SubscribedLoad:
 
     Attributes:
         is_burst: whether all channels get their message at the same moment, or one after another.
-        level: the feature level of the store.
     """
 
     channels: int
     subscribers: int
     seconds: float
     is_burst: bool = False
-    level: int = LEVEL
 
 
 async def subscribed_cost(bucket: ModelBucket, load: SubscribedLoad) -> float:
     """Return what a month of the load costs. Raises: Unavailable if a subscriber fell behind."""
-    async with bucket.connect(background=False) as store:
-        records = StreamRecords(store.environment.catalog.store, bucket.runtime)
-        await raise_level(records, load.level)
     async with three_members(bucket, DEFAULTS) as client, asyncio.TaskGroup() as group:
         channels = [await client.create_channel(f"c{number}") for number in range(load.channels)]
         acked = Counter[int]()

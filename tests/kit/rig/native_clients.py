@@ -62,7 +62,6 @@ async def produce(client: Client, channel: Channel) -> None:
             client.progress(f"native {channel.name} {partition}", began_s)
             await asyncio.sleep(plan.pace_s)
 
-    # Below feature level 5, producers of different channels fence each other if they share a name.
     async with channel.producer(f"to-{channel.name}") as producer:
         await asyncio.gather(*(keep_sending(producer, n) for n in range(plan.partitions)))
 

@@ -16,8 +16,8 @@ from tests.kit.model import cases
 from tests.kit.model.checker import Model
 
 from woodpecker.streaming.core.batch_meta import Body, Create, Records, Term
+from woodpecker.streaming.core.features import COUNTING
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.write.admission import Refuse, meta_of
 from woodpecker.streaming.core.write.kafka_admission import Again, may_overtake, validate_records

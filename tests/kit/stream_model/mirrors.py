@@ -23,7 +23,7 @@ from tests.kit.stream_model import (
 
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.archive.expiry import limits_of
-from woodpecker.streaming.core.features import MIRRORS as LEVEL
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed, Generation, Group
 from woodpecker.streaming.core.mirror import rules as mirroring

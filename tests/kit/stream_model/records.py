@@ -17,9 +17,9 @@ from tests.kit.model.checker import Broken, Model
 from tests.kit.stream_model.logs import EMPTY, Logs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Commit, Create, Records, Term
+from woodpecker.streaming.core.features import COUNTING
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed
-from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.write.admission import Refuse, meta_of
 from woodpecker.streaming.core.write.kafka_admission import Again, validate_records

@@ -25,15 +25,15 @@ from woodpecker.streaming.core.batch_meta import (
     Term,
     Trim,
 )
-from woodpecker.streaming.core.features import EXACT_STARTS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.read.start import ChannelStart, at_level, stored_start
+from woodpecker.streaming.core.read.start import ChannelStart, stored_start
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import meta_of
 
 VCID, NOW = 1, 1_000
 STORY: tuple[Body, ...] = (
-    Term(incarnation="i", features=EXACT_STARTS),
+    Term(incarnation="i", features=LEVEL),
     Create(name="ch"),
     Data(producer="a", epoch=0, sequence=0),
     Records(count=2, size_bytes=1, newest_ms=0),
@@ -161,7 +161,10 @@ STARTS = cases.Part(
     ),
     mutants=(
         _mutant("a cut names only a seq", Rules(record=lambda cut: Trim(before=cut.before))),
-        _mutant("a cut names no index", Rules(record=lambda cut: at_level(cut, EXACT_STARTS - 1))),
+        _mutant(
+            "a cut names no index",
+            Rules(record=lambda cut: Cut(before=cut.before, offset=cut.offset)),
+        ),
         _mutant("the newest cut wins", Rules(counted=lambda log: log[-1:])),
         _mutant(
             "all below the start are refused",

@@ -1,5 +1,6 @@
 """A subscription that moves from its cursor into the log, while its holder keeps committing.
 
+A leader that has not noticed the upgrade stands for one of an older release.
 Leaders replace one another at any moment, and a replaced one keeps running. It can still change
 the cursor, but its records no longer become durable. A takeover may also lose the part of the log
 that is not yet safe. Part "stream-subscriptions".

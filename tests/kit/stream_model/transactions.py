@@ -22,7 +22,7 @@ from tests.kit.model.checker import Broken, Model
 from tests.kit.stream_model.logs import EMPTY, Logs
 
 from woodpecker.streaming.core.batch_meta import Body, Create, Term, TxnRecords
-from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.records import Cede
 from woodpecker.streaming.core.splits.slots import SLOTS, Cession
@@ -47,7 +47,7 @@ HOME = "home"  # the pchannel of the coordinator
 AT_HOME = -1  # stands for the log of a participant that is in the coordinator's log
 CEDE = Cede(cession=Cession(parent=HOME, child="child", below=99, slots=tuple(range(SLOTS))))
 OPEN, COMMITTED, ABORTED = "open", "committed", "aborted"
-TERM = Term(incarnation="", features=KAFKA_TRANSACTIONS)
+TERM = Term(incarnation="", features=LEVEL)
 
 Label = tuple[int, int]
 """A transaction as its producer sees it: the epoch, and how many transactions came before it."""

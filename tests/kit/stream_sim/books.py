@@ -187,4 +187,3 @@ class Trims(NamedTuple):
 
     earliest: int
     checkpoints: tuple[int, ...]  # seqs, newest first
-    cursors: dict[str, int]  # the lowest seq that each needs

@@ -22,16 +22,13 @@ from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown, OutOfRange, Una
 from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
-from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.batch_meta import Broadcast, Records
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.splits.cutting import child_fold
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.lineage import Lineage, open_lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
@@ -203,14 +200,8 @@ class Judge:
     async def _check_trims(self, records: StreamRecords, log: Log, name: str) -> None:
         earliest = await log.earliest()  # before what holds it: that only moves up
         kept = (await records.load(CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
-        lows = {}
-        # Subscriptions do not hold a log with an archive [C22], nor do their migrated cursors.
-        is_upgraded = await find_level(records) >= SUBSCRIPTIONS_IN_LOG
-        for cursor in () if kept.has_archive or is_upgraded else await log.cursors():
-            done = decode_cursor(cursor.data, position=cursor.position, where=cursor.name).done
-            lows[cursor.name] = done.low if done.low >= 0 else done.seq
         seqs = tuple(ref.seq for ref in kept.checkpoints)
-        self._fail(rules.trims(name, Trims(earliest, seqs, lows)))
+        self._fail(rules.trims(name, Trims(earliest, seqs)))
 
     async def _check_tables(self, records: StreamRecords, lineage: Lineage, name: str) -> None:
         """S8, S9: each checkpoint reaches the log, and the rest on it is the same; the same as all if all is there."""
@@ -224,8 +215,6 @@ class Judge:
                     self._town.fail("S9", f"{name}: {error}")
                     return
             await asyncio.sleep(5 if folds and folds[0].open else AGAIN_S)
-        rows = folds[0].subscriptions
-        self._town.coverage["subscriptions migrated"] += bool(rows) and rows.subscriptions_from > 0
         if folds[0].open:
             self._town.fail("S5", f"{name}: {folds[0].open} is never decided")
         if any(fold != folds[0] for fold in folds):

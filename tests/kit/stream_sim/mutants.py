@@ -27,7 +27,6 @@ from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.splits.cutting import cutting_child
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.subscriptions.acks import Acks
-from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.tables.producers import ProducerTable
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write import admission, orders
@@ -193,8 +192,8 @@ def stream_broadcast_floor_is_too_high() -> Patches:
     return [(broadcasts, "floor", lambda counters: counters.next_broadcast)]
 
 
-@mutant("locks are made again before a new coordinator takes anything", STREAM)
-def stream_broadcast_locks_are_not_rebuilt() -> Patches:
+@mutant("a new coordinator finds what is unfinished before it takes anything", STREAM)
+def stream_broadcasts_are_not_resumed() -> Patches:
     async def hasty(self: Any) -> None:
         await self._ids.fence()
         self._is_ready = True
@@ -256,16 +255,6 @@ def stream_trims_to_the_newer_checkpoint() -> Patches:
         return trim_point(CheckpointsRecord(checkpoints=found.checkpoints[:1] * 2), **more)
 
     return [(retention, "trim_point", greedy), (freeing, "trim_point", greedy)]
-
-
-@mutant("a cursor holds what a resume has to read", STREAM)
-def stream_cursors_hold_done() -> Patches:
-    return [(CursorRecord, "low", property(lambda self: self.done.seq))]
-
-
-@mutant("the migration copies every subscription", STREAM)
-def stream_migrates_no_subscription() -> Patches:
-    return [(Subscriptions, "_copy", lambda *_: None)]
 
 
 @mutant("subscriptions in the log hold their messages", STREAM)

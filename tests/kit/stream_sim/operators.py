@@ -75,7 +75,7 @@ class BroadcasterUser:
                 targets = tuple(rng.sample(names, rng.randint(1, len(names))))
                 one = Announced(key, key.encode(), targets, rng.choice(RESOURCES))
                 # A store that is upgraded during the run refuses barriers until then.
-                one.is_barrier = plan.migrate_s is None and len(self._mine) % 3 > 0
+                one.is_barrier = len(self._mine) % 3 > 0
                 self._mine.append(one)
                 await self._tell(client, one)
 

@@ -46,8 +46,8 @@ class Plan:
         kafka_producers, kafka_readers: programs that speak Kafka.
         guests: users with few rights, which change.
         timeout_s: of whoever writes. retention_age_s: of all channels.
-        migrate_s: the store begins at the last level that keeps subscriptions in cursors, and is
-            upgraded after this time. With None it begins at the newest level.
+        upgrade_s: the store begins at an old feature level, which the members raise as far as they
+            need, and reaches the newest after this time. With None it begins at the newest level.
         splits: logs are split while the faults strike.
         old_clients: the letters of the slots whose native clients know nothing of splits.
         theme: the function of ``THEMES`` that has shaped this plan, if any.
@@ -92,7 +92,7 @@ class Plan:
     kafka_producers: int = 1
     kafka_readers: int = 1
     guests: int = 1
-    migrate_s: float | None = None
+    upgrade_s: float | None = None
     splits: bool = False
     old_clients: str = ""
     theme: str = ""
@@ -153,7 +153,7 @@ def draw(seed: int) -> Plan:
         kafka_producers=rng.choice((0, 1, 2)),
         kafka_readers=rng.choice((0, 1, 2)),
         guests=rng.choice((0, 1, 2)),
-        migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
+        upgrade_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
     theme = _joins if seed % 13 == JOINING_SEED else THEMES[seed % len(THEMES)]
     if theme := _one_channel if seed % 39 == ONE_CHANNEL_SEED else theme:
@@ -163,7 +163,7 @@ def draw(seed: int) -> Plan:
     draw_splits(seed, plan)
     if plan.splits:
         plan.channels, plan.subscribers = 3, max(1, plan.subscribers)
-        plan.migrate_s = plan.migrate_s and min(plan.migrate_s, 4.0)
+        plan.upgrade_s = plan.upgrade_s and min(plan.upgrade_s, 4.0)
     return plan
 
 
@@ -191,7 +191,7 @@ def _resets(plan: Plan, rng: random.Random) -> None:
     """Connections break while commits and batches are on their way."""
     _small(plan)
     plan.producers, plan.kafka_producers, plan.transactions = 2, 1, 0.7
-    plan.subscribers, plan.migrate_s = 1, rng.choice((None, math.inf))
+    plan.subscribers, plan.upgrade_s = 1, rng.choice((None, math.inf))
     plan.hesitation, plan.pace_ms, plan.active_s = 0.0, 20.0, 6.0
     plan.members, plan.combined = 2, True
     plan.settings = replace(plan.settings, pchannels=1, tail_bytes=rng.choice((1_000, 3_000)))
@@ -247,7 +247,7 @@ def _joins(plan: Plan, rng: random.Random) -> None:
     """Slices are joined and trimmed under their readers, while members die."""
     _small(plan)
     plan.channels = plan.producers = plan.consumers = plan.members = 2
-    plan.combined, plan.spares_users, plan.migrate_s, plan.hesitation = True, True, None, 0.0
+    plan.combined, plan.spares_users, plan.upgrade_s, plan.hesitation = True, True, None, 0.0
     # Only with a retention do the checks allow a channel to lose its start.
     plan.trims, plan.retention_age_s, plan.pace_ms = True, 30 * 86_400, 100.0
     plan.strikes, plan.progress = (Fault.KILLED_AT_REQUEST,), "join streamed"

@@ -17,7 +17,6 @@ from woodpecker.log.objects import LogObjects, Proof
 from woodpecker.streaming.codec.slices import Entry, decode_block, stored_blocks
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.records import Replacement, Slice
-from woodpecker.streaming.core.features import JOINS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.archiver import Archiver
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
@@ -107,9 +106,6 @@ class _Witness:
             town.coverage["trimmed head removed"] += (
                 len(old) == 1 and new.messages < old[0].messages
             )
-        is_large = sum(one.size_bytes for one in old) > town.plan.settings.archive_built_bytes
-        if len(old) > 1 and is_large and fold.features < JOINS:
-            town.fail("C49", f"{old} were joined at feature level {fold.features}")
 
     def _entries(self, one: Slice) -> list[Entry]:
         """Read a slice, and check its index and its description. Raises: Corrupt, KeyError."""

@@ -292,7 +292,7 @@ def told_by_log(book: Book, batches: Iterable[Written], earliest: int) -> Faults
 
 
 def trims(pchannel: str, holds: Trims) -> Faults:
-    """S9: nothing is trimmed that a checkpoint or a cursor needs."""
+    """S9: nothing is trimmed that a checkpoint needs."""
     if not holds.earliest:
         return
     if len(holds.checkpoints) < 2 or min(holds.checkpoints) < holds.earliest:
@@ -300,15 +300,6 @@ def trims(pchannel: str, holds: Trims) -> Faults:
             "S9",
             f"{pchannel} is trimmed to {holds.earliest}, its checkpoints are of {holds.checkpoints}",
         )
-    for name, low in holds.cursors.items():
-        if low < holds.earliest:
-            yield (
-                "S9",
-                f"{pchannel} is trimmed to {holds.earliest}, cursor {name} needs it from {low}",
-            )
-
-
-# ------------------------------------------------------------------------------------- cursors
 
 
 def handed(book: Book, cursor: str, history: History) -> list[bytes]:

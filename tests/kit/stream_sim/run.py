@@ -18,7 +18,7 @@ from tests.kit.stream_sim.town import Town, opened
 from tests.kit.stream_sim.users import FINISHES, USERS
 
 from woodpecker.errors import OutcomeUnknown, OutOfRange, Unavailable
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import COUNTING
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.sim.weather import Weather
@@ -44,8 +44,8 @@ class Show(Course):
         for number in range(plan.channels):
             town.books[f"ch{number}"] = Book(f"ch{number}")
         records = StreamRecords(town.records, town.runtime)
-        if plan.migrate_s is not None:
-            await raise_level(records, SUBSCRIPTIONS_IN_LOG - 1)
+        if plan.upgrade_s is not None:
+            await raise_level(records, COUNTING)
         await invite(town)
         for slot in town.addresses:
             self.start(slot)
@@ -72,8 +72,8 @@ class Show(Course):
 
     async def _upgrade(self, records: StreamRecords) -> None:
         plan = self.town.plan
-        if plan.migrate_s is not None and plan.migrate_s < plan.active_s:
-            await asyncio.sleep(plan.migrate_s)
+        if plan.upgrade_s is not None and plan.upgrade_s < plan.active_s:
+            await asyncio.sleep(plan.upgrade_s)
             await raise_level(records)
             self.town.coverage["feature level raised"] += 1
 

@@ -8,18 +8,16 @@ from tests.kit.sim.witness import Witness
 
 from woodpecker.log.formats import endmark, keys
 from woodpecker.log.formats.block import parse_header
-from woodpecker.log.formats.records import Cursor, decode_cursor
 from woodpecker.log.rules.ids import Kind
 from woodpecker.log.rules.manifest import Manifest
-from woodpecker.streaming.codec import cursors, records
+from woodpecker.streaming.codec import records
 from woodpecker.streaming.codec.records import BROADCASTS, CHECKPOINTS
 from woodpecker.streaming.core.channels.broadcasts import orders_of
 from woodpecker.streaming.core.records import BroadcastRecord, BroadcastState, CheckpointsRecord
-from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 
 
 class StreamWitness(Witness):
-    """Also checks the claims and checkpoints of leaders, cursors, and the order of broadcasts."""
+    """Also checks the claims and checkpoints of leaders, and the order of broadcasts."""
 
     @cached_property
     def _pending(self) -> dict[int, BroadcastRecord]:
@@ -30,10 +28,6 @@ class StreamWitness(Witness):
         """By id, the orders of each finished broadcast and its seq in each target."""
         return {}
 
-    @cached_property
-    def _cursor_positions(self) -> dict[str, int]:
-        return {}
-
     def terms(self) -> dict[str, int]:
         """Return, by the name of each claimed log, the term that has opened it last."""
         return {one.name: one.claim.number for one in self._last.values() if one.claim}
@@ -42,32 +36,15 @@ class StreamWitness(Witness):
         super().after_put(key, value)
         if key.startswith(CHECKPOINTS.prefix):
             self._check_checkpoints(key, records.decode(value, CheckpointsRecord, where=key))
-        elif key.startswith(keys.CURSORS) and vcid_of(keys.parse_cursor(key)[1]) is not None:
-            self._check_cursor(key, decode_cursor(value))
         elif key.startswith(BROADCASTS.prefix):
             self._check_broadcast(records.decode(value, BroadcastRecord, where=key))
-
-    def _check_cursor(self, key: str, cursor: Cursor) -> None:
-        done = cursors.decode_cursor(cursor.data, position=cursor.position, where=key).done
-        before = self._cursor_positions.get(key)
-        self._cursor_positions[key] = cursor.position
-        # In a log with an archive, a cursor begins at the log's start, and never moves back.
-        if 0 <= done.low < cursor.position and cursor.position != before:
-            self._fail("C22", f"{key} holds the log from {cursor.position}, but resumes at {done}")
 
     def _check_broadcast(self, record: BroadcastRecord) -> None:
         begun = self._pending.pop(record.id, None)
         if record.state is BroadcastState.DONE and begun is not None:
             self._check_order(orders_of(begun), record)
-        if record.state is not BroadcastState.PENDING:
-            return
-        # Only broadcasts that were requested below feature level 10 take locks. One that waited for
-        # its lock during the upgrade may overlap a newer one, and is ordered by its id instead.
-        for other in self._pending.values():
-            take_locks = record.options is None and other.options is None
-            if take_locks and not set(other.resources).isdisjoint(record.resources):
-                self._fail("S12", f"{record} began while {other} held one of its resources")
-        self._pending[record.id] = record
+        if record.state is BroadcastState.PENDING:
+            self._pending[record.id] = record
 
     def _check_order(self, orders: frozenset[str], done: BroadcastRecord) -> None:
         vcids = dict(done.targets)

@@ -20,12 +20,8 @@ from woodpecker.kafka.wire.passwords_api import (
     DescribePasswordsRequest,
     PasswordDeletion,
 )
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.access.users import make_grant
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
 EVERY = AclFilter(
@@ -40,16 +36,13 @@ async def connect(service, *login):
 
 
 @asynccontextmanager
-async def secured(level=5):
+async def secured():
     """Yield a service, an administrator's connection, and the key of ann, who may write to t."""
-    async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.put(FEATURES, Features(level=level), expect=None)
-        async with service_on(store) as service:
-            grants = [make_grant("write", "t")]
-            key = await service.context.access.add_key("ann", grants=grants, with_key=True)
-            admin = await connect(service, "_cluster", service.context.authorizer.rules.secrets[0])
-            yield service, admin, key.removeprefix("ann:")
+    async with a_store() as store, service_on(store) as service:
+        grants = [make_grant("write", "t")]
+        key = await service.context.access.add_key("ann", grants=grants, with_key=True)
+        admin = await connect(service, "_cluster", service.context.authorizer.rules.secrets[0])
+        yield service, admin, key.removeprefix("ann:")
 
 
 async def errors(client, request):
@@ -102,18 +95,6 @@ async def test_what_is_not_enforced_is_refused_by_name_and_a_refused_deny_stops_
         assert service.context.authorizer.rules.acls == ()
         request = CreateAclsRequest(creations=[allow, replace(allow, operation=15)])
         assert await errors(admin, request) == [Error.NONE, Error.INVALID_REQUEST]
-
-
-@on_virtual_time
-async def test_acls_and_passwords_wait_for_the_upgrade():
-    requests = creating([acl("ann", "deny all topic *")]), setting(upsertion("bob", "secret"))
-    async with secured(level=4) as (service, admin, _):
-        for request in requests:
-            assert "cluster upgrade" in (await admin.ask(request)).results[0].error_message
-        assert not (await service.context.access.load()).has_acls_or_passwords
-        await raise_level(service.records)
-        for request in requests:
-            assert await errors(admin, request) == [Error.NONE]
 
 
 @on_virtual_time

@@ -12,12 +12,11 @@ from tests.unit.tools.backup.kit import back_up, restored
 from woodpecker.kafka.api.configs import BROKER, DELETE, SET
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS
+from woodpecker.streaming.codec.records import TOPIC_DEFAULTS
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.access import users
-from woodpecker.streaming.core.records import Features, TopicDefaults
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.core.records import TopicDefaults
+from woodpecker.streaming.requests import CreateChannel
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -115,17 +114,13 @@ async def test_an_interrupted_change_is_finished_after_a_restore(tmp_path):
 
 @on_virtual_time
 async def test_topics_from_before_the_upgrade_keep_their_messages():
-    async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.change(FEATURES, lambda _: Features(level=4))
-        async with service_on(store) as service:
-            client = service.connect()
-            await client.create("old")
-            assert "cluster upgrade" in (await set_default(client, "5000")).error_message
-            await raise_level(records)
-            await client.create("new")
-            await set_default(client, "5000")
-            assert ages(service) == {"old": None, "new": 5}
+    async with a_store() as store, service_on(store) as service:
+        client = service.connect()
+        # Below feature level 5, no topic was marked as following the default.
+        await service._coordinator.assign(CreateChannel(name="old", request="r"))
+        await client.create("new")
+        await set_default(client, "5000")
+        assert ages(service) == {"old": None, "new": 5}
 
 
 @on_virtual_time

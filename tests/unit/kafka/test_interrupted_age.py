@@ -7,11 +7,9 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, service_on
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
@@ -56,14 +54,11 @@ async def test_an_interrupted_removal_is_undone_and_its_delayed_orders_are_refus
         assert ages(service) == {3}
 
 
-@pytest.mark.parametrize(("level", "is_marked"), [(2, True), (LEVEL, True), (4, False)])
+@pytest.mark.parametrize("is_marked", [True, False])
 @on_virtual_time
-async def test_the_next_coordinator_gives_all_logs_the_age_of_the_record(
-    monkeypatch, level, is_marked
-):
+async def test_the_next_coordinator_gives_all_logs_the_age_of_the_record(monkeypatch, is_marked):
     async with a_store() as store:
         records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.change(FEATURES, lambda _: Features(level=level))
         with monkeypatch.context() as patch:
             patch.setattr(Changes, "repair", lambda *_: asyncio.sleep(0))
             async with service_on(store) as service:

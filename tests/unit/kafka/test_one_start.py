@@ -15,12 +15,8 @@ from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.kafka.wire.errors import KafkaRefusal
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.codec.kafka_records import CONTROL, Record, pack, read_head, unpack
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive import purging
 from woodpecker.streaming.core.batch_meta import Limit, Records, Trim
-from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -113,12 +109,10 @@ class Topic:
 
 
 @asynccontextmanager
-async def a_topic(*, level=LEVEL, is_alone=False, **options):
+async def a_topic(*, is_alone=False, **options):
     # No coordinator knows the transactions of these tests, so the node would abort them.
     with patch("woodpecker.streaming.node.txn.service.abort_hanging", AsyncMock()):
         async with a_store() as store, AsyncExitStack() as stack:
-            records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-            await records.change(FEATURES, lambda _: Features(level=level))
             topic = Topic(store, stack)
             await topic.restart(**options)
             if not is_alone:
@@ -145,7 +139,7 @@ async def test_a_trim_inside_a_batch_keeps_the_rest_for_all(wait_s, is_old_recor
         await topic.keeps(numbered(5))
 
 
-@pytest.mark.parametrize(("level", "wait_s"), [(4, 0), (LEVEL, 0), (LEVEL, ARCHIVED_S)])
+@pytest.mark.parametrize("wait_s", [0, ARCHIVED_S])
 @pytest.mark.parametrize(
     "kind",
     [
@@ -155,8 +149,8 @@ async def test_a_trim_inside_a_batch_keeps_the_rest_for_all(wait_s, is_old_recor
     ],
 )
 @on_virtual_time
-async def test_nobody_gets_records_that_were_deleted_inside_a_batch(kind, level, wait_s):
-    async with a_topic(level=level) as topic:
+async def test_nobody_gets_records_that_were_deleted_inside_a_batch(kind, wait_s):
+    async with a_topic() as topic:
         await topic.send(kind, TEN)
         await asyncio.sleep(wait_s)
         before = await topic.messages()
@@ -247,10 +241,9 @@ async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
         await topic.keeps([])
 
 
-@pytest.mark.parametrize("level", [4, LEVEL])
 @on_virtual_time
-async def test_a_start_that_an_age_has_moved_does_not_move_back(level):
-    async with a_topic(level=level, retention_age_s=20) as topic:
+async def test_a_start_that_an_age_has_moved_does_not_move_back():
+    async with a_topic(retention_age_s=20) as topic:
         await topic.send("Kafka", TEN[:4])
         await asyncio.sleep(21)
         await topic.send("native", TEN[4:])
@@ -421,11 +414,10 @@ async def test_trimming_the_log_of_an_empty_channel_strands_no_subscription():
         assert await topic.drained("mailer", shared=False) == [(10, b"next")]
 
 
-@pytest.mark.parametrize("level", [4, LEVEL])
 @pytest.mark.parametrize("is_earliest", [True, False])
 @on_virtual_time
-async def test_a_reset_never_leaves_a_subscription_before_the_start(level, is_earliest):
-    async with a_topic(level=level, retention_age_s=20) as topic:
+async def test_a_reset_never_leaves_a_subscription_before_the_start(is_earliest):
+    async with a_topic(retention_age_s=20) as topic:
         await topic.send("Kafka", TEN[:5])
         await asyncio.sleep(15)
         await topic.send("Kafka", TEN[5:])

@@ -14,15 +14,13 @@ from woodpecker.streaming import Compaction, Message
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.codec import kafka_records
 from woodpecker.streaming.codec.kafka_records import Record, pack
-from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
+from woodpecker.streaming.codec.records import CATALOG_HEAD, FEATURES, VCHANNELS
 from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.coordinator.changing import Changes
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
-from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.channels.topic_attributes import PREFIX
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import GetReadPoint
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -112,20 +110,20 @@ async def test_a_wrong_option_is_refused_by_name(options):
 
 
 @on_virtual_time
-async def test_below_level_3_nothing_is_enforced_and_an_upgrade_activates_nothing():
+async def test_settings_that_an_older_release_has_only_stored_stay_inactive():
     settings = {"cleanup.policy": "compact,delete", "retention.bytes": "10"}
     async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.change(FEATURES, lambda _: Features(level=2))
+        async with service_on(store) as service:
+            await service.native.create_channel("t", partitions=2)
+        # Below feature level 3, settings got no mark and the logs no policy.
+        stored = tuple((PREFIX + name, value) for name, value in settings.items())
+        await service.records.change(
+            VCHANNELS.key("t"), lambda old: replace(old, attributes=stored)
+        )
+        await service.records.change(CATALOG_HEAD, lambda old: replace(old, pages=None))
+        await service.records.change(FEATURES, lambda _: Features(level=2))
         async with service_on(store) as service:
             client = service.connect()
-            assert not (await client.create("t", settings, partitions=2)).error_code
-            assert not (await client.alter("t", settings)).error_code
-            with pytest.raises(InvalidRequest, match="compact needs feature level 3"):
-                await service.native.alter_channel("t", compact=True)
-            with pytest.raises(InvalidRequest, match="retention_bytes needs feature level 3"):
-                await service.native.create_channel("u", retention_bytes=1)
-            await raise_level(records)
             channel = await service.native.open_channel("t")
             await service.native.alter_channel("t", partitions=3, attributes=channel.attributes)
             assert not (await client.produce("t", KEYLESS)).error_code
@@ -298,32 +296,6 @@ async def test_the_keys_of_a_large_batch_are_checked_while_other_requests_are_se
         answer = await client.produce("t", pack(records, base_offset=0))
         assert answer.error_code == Error.INVALID_RECORD
         assert len(turns) > 50
-
-
-@pytest.mark.deep
-@on_virtual_time
-async def test_idle_logs_below_level_3_share_their_looks_at_the_level(monkeypatch):
-    load, looks = StreamRecords.load, []
-
-    async def counting(records, key, *args, **more):
-        looks.extend([key] * (key == FEATURES))
-        return await load(records, key, *args, **more)
-
-    async with a_store() as store:
-        env = store.environment
-        await StreamRecords(env.catalog.store, env.runtime).change(
-            FEATURES, lambda _: Features(level=2)
-        )
-        async with service_on(store) as service:
-            await service.native.create_channel("t", partitions=12, own_log=True)
-            await asyncio.sleep(120)
-            monkeypatch.setattr(StreamRecords, "load", counting)
-            await asyncio.sleep(60)
-            assert 1 <= len(looks) <= 4
-            await raise_level(service.records)
-            await asyncio.sleep(80)
-            owners = service.node.owners.values()
-            assert {owner.serving.sequencer.fold.features for owner in owners} == {LEVEL}
 
 
 @on_virtual_time

@@ -9,12 +9,8 @@ from tests.unit.tools.backup.kit import back_up, read, restored, send
 import woodpecker as wp
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.channels.protection import PROTECTED
-from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.metadata.features import raise_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools.mirror.core.settings import changes
 
@@ -81,18 +77,12 @@ async def test_a_deletion_that_was_under_way_respects_it(monkeypatch):
 
 
 @on_virtual_time
-async def test_it_is_refused_while_an_older_coordinator_could_lead():
-    async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.put(FEATURES, Features(level=5), expect=None)
-        async with service_on(store) as service:
-            with pytest.raises(wp.InvalidRequest, match="needs feature level 6"):
-                await service.native.create_channel("t", protected=True)
-            await service.native.create_channel("t")
-            with pytest.raises(wp.InvalidRequest, match="protected='yes'"):
-                await service.native.alter_channel("t", protected="yes")
-            await raise_level(records)
-            assert (await service.native.alter_channel("t", protected=True)).protected
+async def test_protection_is_true_or_false():
+    async with a_store() as store, service_on(store) as service:
+        await service.native.create_channel("t")
+        with pytest.raises(wp.InvalidRequest, match="protected='yes'"):
+            await service.native.alter_channel("t", protected="yes")
+        assert (await service.native.alter_channel("t", protected=True)).protected
 
 
 def test_a_mirror_keeps_the_protection_that_it_was_given_here():

@@ -27,12 +27,10 @@ from woodpecker.streaming.codec.kafka_records import (
     pack,
     with_producer_epoch,
 )
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.broadcast_origin import ORIGIN, BroadcastOrigin
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Refuse
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node import unary_requests
 from woodpecker.streaming.requests import ResumeBroadcast
 from woodpecker.testing.virtual import on_virtual_time
@@ -205,23 +203,6 @@ async def test_the_largest_barriers_are_written_at_once():
         await asyncio.gather(*(send(properties=properties) for _ in range(12)))
         found = await read(await ann.open_channel("db"))
         assert [len(one.properties) for one in found] == [1_000] * 12
-
-
-def test_a_lower_feature_level_refuses_each_option_by_name(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.BARRIERS - 1)
-
-    async def scenario(cluster):
-        rows = await cluster.client.create_channel("rows")
-        send = partial(cluster.client.broadcast, ["rows"], b"x")
-        for name, value in ("barrier", True), ("properties", {"a": "b"}), ("remember_s", 5):
-            with pytest.raises(InvalidRequest, match=f"{name}.* needs feature level 10"):
-                await send(key="k", **{name: value})
-        await send()
-        await raise_level(cluster.records)
-        await send(key="k", barrier=True)
-        assert [one.broadcast and one.broadcast.key for one in await read(rows)] == [None, "k"]
-
-    run_cluster(scenario, members=1)
 
 
 @pytest.mark.parametrize("skip", [False, True])

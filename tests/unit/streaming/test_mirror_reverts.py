@@ -7,14 +7,13 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 import pytest
-from tests.unit.streaming.mirror_kit import LEADER_EPOCH, SOURCE, Copier, batch
-from tests.unit.streaming.test_colon_names import read, send, service
+from tests.unit.streaming.mirror_kit import LEADER_EPOCH, SOURCE, batch
+from tests.unit.streaming.test_colon_names import read, send
 from tests.unit.streaming.test_mirrors import mirrored, offsets_in
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.streaming.coordinator import mirrors as coordinator
 from woodpecker.streaming.coordinator.inheriting import Inheriting
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests.mirror import RevertPartitions
@@ -157,13 +156,3 @@ async def test_it_cannot_become_the_mirror_of_another_topic():
     async with promoted() as (_, copier, _):
         with pytest.raises(InvalidRequest, match="was not copied from"):
             await copier.mirrors.revert((await copier.parts())[0], replace(SOURCE, topic_id="new"))
-
-
-@on_virtual_time
-async def test_a_store_at_an_earlier_level_refuses_it(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.REVERTS - 1)
-    async with service("orders") as (client, _, _):
-        copier = await Copier(client, "orders").create()
-        await copier.promote([0])
-        with pytest.raises(InvalidRequest, match="woodpecker cluster upgrade"):
-            await copier.revert(dry_run=True)

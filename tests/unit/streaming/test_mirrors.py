@@ -15,7 +15,6 @@ from woodpecker.base.runtime.work_budget import WorkBudget
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, InvalidRequest, Unavailable
 from woodpecker.streaming.codec import kafka_records
 from woodpecker.streaming.coordinator.inheriting import Inheriting
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror.source import SERVERS, TOPIC_ID, source_of
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.requests.mirror import CopiedRange, MirroredPartition
@@ -244,14 +243,6 @@ async def test_a_storage_quota_counts_messages_that_are_kept_beyond_their_age():
         await asyncio.sleep(20)
         state = await copier.append(250, 251, batch(250, "x"))
         assert (state.refusal.reason, state.end) == ("quota", 250)
-
-
-@on_virtual_time
-async def test_a_store_at_an_earlier_level_refuses_mirrors(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.MIRRORS - 1)
-    async with service("orders") as (client, _, _):
-        with pytest.raises(InvalidRequest, match="woodpecker cluster upgrade"):
-            await Copier(client, "orders").create()
 
 
 @on_virtual_time

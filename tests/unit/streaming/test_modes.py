@@ -8,7 +8,7 @@ from functools import wraps
 import pytest
 from tests.kit.sim.stores import Stores
 from tests.kit.sim.world import World
-from tests.unit.kafka.service_kit import TOPIC, a_service, a_store, batch, service_on
+from tests.unit.kafka.service_kit import TOPIC, a_service, batch, service_on
 from tests.unit.tools.backup.kit import back_up, read, send
 from tests.unit.tools.mirror.kit import ALL, Pair
 
@@ -21,11 +21,10 @@ from woodpecker.log.rules.ids import Kind
 from woodpecker.server.memory import pchannels_to_fit
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
-from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
+from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.channels.modes import MODE
-from woodpecker.streaming.core.records import Features, Life
+from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.metadata.homes import find_homes
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 from woodpecker.testing.sim.loop import simulated_loop
 from woodpecker.testing.virtual import on_virtual_time
@@ -159,19 +158,6 @@ async def test_drained_journals_do_not_count():
         await service.native.create_channel("old", mode="quorum", exist_ok=True)
         channel = await service.native.alter_channel("old", partitions=2)
         assert await modes_of(store, channel) == {"quorum"}
-
-
-@on_virtual_time
-async def test_it_is_refused_while_an_older_coordinator_could_lead():
-    async with a_store() as store:
-        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
-        await records.put(FEATURES, Features(level=5), expect=None)
-        async with service_on(store) as service:
-            with pytest.raises(wp.InvalidRequest, match="cluster upgrade"):
-                await service.native.create_channel("t", mode="object")
-            refused = await service.connect().create("t", {MODE: "object"})
-            assert "cluster upgrade" in refused.error_message
-            assert await service.native.list_channels() == []
 
 
 @on_virtual_time

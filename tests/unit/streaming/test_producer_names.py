@@ -14,7 +14,6 @@ from tests.unit.streaming.test_colon_names import read, service
 from woodpecker.errors import Fenced
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.write.session import ProducerSession
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.node.write.produce_stream import PRODUCER_MAX_CHARS
 from woodpecker.streaming.requests import DescribeTransaction
@@ -73,15 +72,6 @@ async def test_old_and_new_clients_fence_each_other_in_one_channel(is_first_old,
             await transaction.__aexit__(None, None, None)
         await second.send(b"b")
         assert await read(channel) == [b"a", b"b"]
-
-
-@on_virtual_time
-async def test_a_name_keeps_its_old_scope_while_older_members_may_lead(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", 4)
-    async with service("o*") as (ann, _, _):
-        first, _ = [await open_producer(channel) for channel in await neighbours(ann)]
-        with pytest.raises(Fenced):
-            await first.send(b"late")
 
 
 @on_virtual_time

@@ -17,11 +17,9 @@ from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.coordinator.term import LEVEL_MS
 from woodpecker.streaming.core.cluster.put_budget import cost_of, intervals
 from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS
@@ -166,20 +164,17 @@ def test_logs_that_were_asked_for_stay_fast_when_the_option_is_left_out():
 
 
 @pytest.mark.slow
-def test_an_older_store_is_slowed_neither_before_nor_by_its_upgrade():
+def test_an_older_store_is_not_slowed_by_its_upgrade():
     async def work(cluster):
         async with cluster.bucket.connect() as store:
             records = StreamRecords(store.environment.catalog.store, cluster.bucket.runtime)
-            await records.put(FEATURES, Features(level=AUTOSCALING - 1), expect=None)
             await cluster.start(NAMES)
             await cluster.create()
-            await cluster.stop("bcdef")
+            await cluster.stop(NAMES)
+            await records.change(FEATURES, lambda _: Features(level=AUTOSCALING - 1))
+            await cluster.start("a")
             await asyncio.sleep(70)
             await cluster.load(12)
-            assert cluster.spacings() == [0] * 6
-            await raise_level(records)
-            await cluster.load(LEVEL_MS / 1000 + 5)
-            assert cluster.members["a"].coordinator.leadership.balancer.level >= AUTOSCALING
             assert cluster.spacings() == [0] * 6
 
     on_a_cluster(work)

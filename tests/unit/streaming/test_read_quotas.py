@@ -17,11 +17,9 @@ from tests.unit.streaming.test_colon_names import read, service
 from tests.unit.streaming.test_quotas import seconds_of
 
 from woodpecker.base.runtime.tasks import cancel_and_wait
-from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota, Rules
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -120,15 +118,6 @@ async def test_a_consumer_at_the_tail_is_limited_and_misses_nothing():
         await asyncio.sleep(1)
         await fill(channel)
         assert BACKLOG_S - 1 < await seconds_of(following) < BACKLOG_S
-
-
-@on_virtual_time
-async def test_it_is_refused_by_name_below_its_feature_level():
-    async with service("db*") as (_, _, access):
-        await access._records.change(records.FEATURES, lambda _: Features(level=5))
-        with pytest.raises(InvalidRequest, match=r"--read-rate\) needs feature level 6"):
-            await limit(access, "db")
-        await access.change(lambda rules: users.with_quota(rules, "db", Quota(bytes_s=RATE)))
 
 
 def test_older_versions_refuse_only_the_rules_that_they_would_damage():

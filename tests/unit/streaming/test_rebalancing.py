@@ -14,14 +14,12 @@ from tests.unit.tools.backup.test_live_backup import during
 
 from woodpecker.cli.cluster.rebalance import plan_lines
 from woodpecker.cli.cluster.status import _rebalance_lines
-from woodpecker.errors import InvalidRequest, OutcomeUnknown
+from woodpecker.errors import OutcomeUnknown
 from woodpecker.log.upkeep.holds import holding
 from woodpecker.server.findings.attention import needs_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES, LAYOUT
-from woodpecker.streaming.coordinator.term import LEVEL_MS
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.records import Features
@@ -269,11 +267,7 @@ def test_a_refused_split_does_not_interrupt_the_leader():
                 await cluster.rebalance()
         with pytest.raises(Refused, match="its own slots"):
             await cluster.split("p0", n1=[1, 2], n2=[2])
-        await cluster.records.change(FEATURES, lambda _: Features(level=4))
-        with pytest.raises(InvalidRequest, match="cluster upgrade"):
-            await cluster.rebalance()
         assert cluster.leaders == {"p0": leader}
-        await cluster.records.change(FEATURES, lambda _: Features(level=5))
         await cluster.split("p0", n1=[1, 2])
         assert await cluster.spread() == [4, 2, 0]
 
@@ -296,16 +290,14 @@ async def keep_busy(channel, seconds=8):
     await send(channel, 5 * seconds, pause_s=0.2, padding=100_000)
 
 
-@pytest.mark.parametrize("obstacle", ["policy", "level"])
-def test_a_log_is_split_unasked_once_that_is_allowed(obstacle, monkeypatch):
+def test_a_log_is_split_unasked_once_that_is_allowed():
     async def scenario(cluster):
-        await cluster.ask(SetPolicy(balance=obstacle != "policy"))
+        await cluster.ask(SetPolicy(balance=False))
         channel = await grown(cluster)
         await keep_busy(channel)
         assert await cluster.spread() == [6, 0, 0]
         await cluster.ask(SetPolicy())
-        await raise_level(cluster.records)
-        await keep_busy(channel, int(LEVEL_MS / 1000) + 6 if obstacle == "level" else 16)
+        await keep_busy(channel, 16)
         assert all(await cluster.spread())
         why, what, *_ = _rebalance_lines(
             asdict(await cluster.ask(DescribeCluster()))["last_rebalance"]
@@ -313,7 +305,6 @@ def test_a_log_is_split_unasked_once_that_is_allowed(obstacle, monkeypatch):
         assert why.endswith("because n0 had 300% of the average load:")
         assert what.startswith("  split") and what.endswith("off log p0 for n1")
 
-    monkeypatch.setattr(features, "LEVEL", features.AUTOSCALING - (obstacle == "level"))
     run_cluster(scenario, balance_interval_ms=3_000)
 
 
@@ -346,14 +337,12 @@ def test_status_explains_the_bound_and_an_operator_lifts_it():
 
 
 @pytest.mark.parametrize(("level", "logs", "count"), [(7, 2, 0), (7, 3, 3), (8, 3, 0)])
-def test_only_the_upgrade_of_a_store_beyond_its_budget_records_its_logs(
-    level, logs, count, monkeypatch
-):
+def test_only_the_upgrade_of_a_store_beyond_its_budget_records_its_logs(level, logs, count):
     async def scenario(cluster):
+        await cluster.records.change(FEATURES, lambda _: Features(level=level))
         await raise_level(cluster.records)
         assert await chosen(cluster) == count
 
-    monkeypatch.setattr(features, "LEVEL", level)
     run_cluster(scenario, first_pchannels=logs)
 
 

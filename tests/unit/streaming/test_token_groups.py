@@ -12,7 +12,6 @@ import pytest
 from tests.unit.kafka.acl_kit import acl
 from tests.unit.streaming.oauth_kit import PEOPLE, PODS, RULES, Issuer, refusal
 
-from woodpecker.errors import InvalidRequest
 from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.auth.issuer_settings import configured
 from woodpecker.streaming.auth.requests import own_name
@@ -21,10 +20,8 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.tokens import VerifiedToken
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.metadata.access import AccessRecords
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
@@ -194,13 +191,9 @@ async def test_no_two_callers_share_the_name_of_a_producer():
     ],
 )
 @on_virtual_time
-async def test_older_members_never_meet_a_group_or_a_named_issuers_user(change):
+async def test_a_group_or_a_named_issuers_user_is_stored_in_a_format_of_its_own(change):
     runtime = VirtualRuntime()
     records = StreamRecords(MemoryMetadata(runtime), runtime)
-    await records.put(codec.FEATURES, Features(level=6), expect=None)
-    with pytest.raises(InvalidRequest, match="feature level 7"):
-        await AccessRecords(records, runtime).change(change)
-    await raise_level(records)
     await AccessRecords(records, runtime).change(change)
     assert json.loads((await records.store.get(codec.ACCESS.path)).value)["format"] == 4
 

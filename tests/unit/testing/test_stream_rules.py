@@ -292,11 +292,10 @@ def test_what_the_log_says_of_a_deleted_channel(
 @pytest.mark.parametrize(
     ("holds", "is_good"),
     [
-        (Trims(0, (), {"c": 0}), True),
-        (Trims(5, (9, 5), {"c": 5}), True),
-        (Trims(5, (9, 4), {"c": 5}), False),
-        (Trims(5, (9,), {}), False),
-        (Trims(5, (9, 5), {"c": 4}), False),
+        (Trims(0, ()), True),
+        (Trims(5, (9, 5)), True),
+        (Trims(5, (9, 4)), False),
+        (Trims(5, (9,)), False),
     ],
 )
 def test_trims_take_nothing_that_is_needed(holds: Trims, is_good: bool) -> None:

@@ -71,7 +71,6 @@ def retention(
 
 
 async def _work(admin: AdminClient, age_s: int | None, names: list[str]) -> DefaultRetention:
-    from woodpecker.streaming.core.channels.default_retention import inherited_ms
     from woodpecker.streaming.requests import ChangeChannel
     from woodpecker.streaming.requests.retention import GetDefaultRetention, SetDefaultRetention
 
@@ -84,9 +83,5 @@ async def _work(admin: AdminClient, age_s: int | None, names: list[str]) -> Defa
         await admin.ask(request, "set the default retention", changes=True)
     for name in names:
         change = ChangeChannel(name=name, default_retention=True)
-        channel = await admin.ask(change, f"change channel {name!r}", changes=True)
-        if inherited_ms(channel.attributes) is None and not channel.settings_withheld:
-            raise InvalidRequest(
-                "--apply-to needs feature level 5: run `woodpecker cluster upgrade`"
-            )
+        await admin.ask(change, f"change channel {name!r}", changes=True)
     return await admin.ask(GetDefaultRetention(), "read the default retention")

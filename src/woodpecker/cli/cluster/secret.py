@@ -59,10 +59,10 @@ def secret(
 
 
 async def _work(client: Client, *, demand: bool, renew: bool) -> str:
-    from woodpecker.app.streaming import access_of
+    from woodpecker.app.dialing import access_of, access_to_change
     from woodpecker.streaming.core.access.users import with_demand
 
-    access = access_of(client)
+    access = await access_to_change(client) if renew or demand else access_of(client)
     if not (await access.load()).secrets:
         raise NotFound("no service has run on this store: start one with `woodpecker up`")
     if renew:

@@ -71,6 +71,7 @@ async def _raise_level(
     from woodpecker.log.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
     from woodpecker.streaming.metadata.features import raise_level
+    from woodpecker.streaming.metadata.older_store import retire_older_members
     from woodpecker.streaming.metadata.stamps import stamps_of
     from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -82,6 +83,7 @@ async def _raise_level(
             f"journals {', '.join(old)} are of an older version: upgrade or forget them first"
         )
     records = StreamRecords(env.catalog.store, env.runtime)
+    await retire_older_members(records, env.runtime)
     try:
         await check_standbys(client, access)
         level = (await raise_level(records)).level
@@ -109,12 +111,10 @@ async def _write_notes(client: Client) -> WoodpeckerError | None:
 async def _allow_indexing(client: Client, records: StreamRecords) -> None:
     """Let the service's logs, and the logs that users create from now on, keep large blocks."""
     from woodpecker.app.store.marker import allow_indexing
-    from woodpecker.streaming.codec.records import PCHANNELS
+    from woodpecker.streaming.metadata.older_store import allow_large_blocks
 
     await allow_indexing(records.store)
-    for stored in (await records.all(PCHANNELS)).values():
-        log = await client.open_log(stored.record.log)
-        await log.alter(sealing="auto")
+    await allow_large_blocks(client)
 
 
 async def _inactive(records: StreamRecords) -> Settings:

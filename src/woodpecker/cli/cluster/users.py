@@ -101,10 +101,10 @@ def add(
     grants = [make_grant(right, names) for right, all_ in given.items() for names in all_ or ()]
 
     async def work(client: Client) -> tuple[str, Rules, Rules]:
-        from woodpecker.app.streaming import access_of
+        from woodpecker.app.dialing import access_to_change
         from woodpecker.cli.cluster.unmatched_rules import warn_of_unmatched
 
-        records = access_of(client)
+        records = await access_to_change(client)
         before = await records.load()
         key = await records.add_key(
             name,
@@ -162,12 +162,13 @@ def password(
     chosen = _read_password()
 
     async def work(client: Client) -> tuple[Rules, Rules]:
-        from woodpecker.app.streaming import access_of
+        from woodpecker.app.dialing import access_to_change
 
-        before = await access_of(client).load()
-        rules = await access_of(client).set_password(name, chosen)
+        records = await access_to_change(client)
+        before = await records.load()
+        rules = await records.set_password(name, chosen)
         await note(client, f"user {name} has a new password")
-        await access_of(client).wait_until_known()
+        await records.wait_until_known()
         return before, rules
 
     before, rules = session.with_client(work)
@@ -334,9 +335,9 @@ def renew_secret(ctx: typer.Context) -> None:
     text = "members know one another by a new secret"
 
     async def work(client: Client) -> None:
-        from woodpecker.app.streaming import access_of
+        from woodpecker.app.dialing import access_to_change
 
-        await access_of(client).renew_secret()
+        await (await access_to_change(client)).renew_secret()
         await note(client, text)
 
     session.with_client(work)
@@ -378,16 +379,17 @@ def change(
         return decide(before)
 
     async def work(client: Client) -> str:
-        from woodpecker.app.streaming import access_of
+        from woodpecker.app.dialing import access_to_change
         from woodpecker.cli.cluster.unmatched_rules import warn_of_unmatched
 
-        after = await access_of(client).change(decided)
+        records = await access_to_change(client)
+        after = await records.change(decided)
         await note(client, done := text if isinstance(text, str) else text(after))
         await warn_of_unmatched(session, client, seen[0], after)
         if seen[0].is_open and not after.is_open:
             typer.echo("from now on, the service refuses clients that do not log in", err=True)
         if waits:
-            await access_of(client).wait_until_known()
+            await records.wait_until_known()
         return done
 
     done = session.with_client(work)

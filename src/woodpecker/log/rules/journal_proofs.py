@@ -11,8 +11,7 @@ point needs, and takes one round trip to the journals instead of a read of the m
   a read of the manifest that began in the last ``LEASE_MS`` and showed the segment as open and as
   the writer's own.
 - [C822] After such an operation, the next leader waits for ``WAIT_MS`` before it writes. The command
-  cannot do the waiting, because it may be of an older version. Older leaders would not wait either,
-  so the proof is used only from the feature level that excludes them.
+  cannot do the waiting, because it may be of an older version.
 """
 
 from __future__ import annotations

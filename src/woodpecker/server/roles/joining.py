@@ -28,6 +28,7 @@ from woodpecker.streaming.core.cluster.joining import (
     obstacle,
     standing,
 )
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import WatchStatus
@@ -133,6 +134,7 @@ class Joining:
                 incarnation=self._runtime.token(),
                 address=address,
                 version=__version__,
+                features_max=LEVEL,
                 draining=seen.record is not None and seen.record.draining and seen.record.is_up,
                 frozen=seen.record is not None and seen.record.frozen,
                 host=self._host,

@@ -53,7 +53,6 @@ from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.server.roles.journal_guard import JournalGuard
 from woodpecker.server.roles.journal_owner import check_owner, record_owner
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.store import StreamRecords
 
 SAMPLE_MS = 1_000.0
@@ -166,10 +165,9 @@ def _node_settings(values: Mapping[str, Any]) -> NodeSettings:
 async def knows_slow_beats(store: MetadataStore, runtime: Runtime) -> bool:
     """Return whether everybody on this store accepts a heartbeat interval of ten seconds.
 
-    Older versions would consider such a node dead.
+    The first release, which recorded no feature level, would consider such a node dead.
     """
-    found = (await StreamRecords(store, runtime).load(FEATURES)).record
-    return found is not None and found.level >= ANNOUNCED
+    return (await StreamRecords(store, runtime).load(FEATURES)).record is not None
 
 
 class LogStoreRole:

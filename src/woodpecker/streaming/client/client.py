@@ -402,8 +402,7 @@ class StreamingClient:
     ) -> dict[str, Position]:
         """Send one message to several channels, so that all of them get it once or none does.
 
-        Consumers find its id and key in ``Message.broadcast``. The last three options need feature
-        level 10.
+        Consumers find its id and key in ``Message.broadcast``.
 
         Args:
             channels: Names that stand for up to 1,000 partitions. ``orders:0`` means one partition,

@@ -3,8 +3,8 @@
 Each partition has a record in the metadata store, but requests are answered from memory.
 
 1. A new coordinator loads all records into ``catalog.py``. They come from a snapshot
-   (``streaming/metadata/catalog.py``), which has no deleted channels. Below feature level 5 they
-   are listed instead.
+   (``streaming/metadata/catalog.py``), which has no deleted channels. If there is none yet,
+   they are listed.
 2. Before the coordinator writes a record, it adds the channel's name to the snapshot's head. That
    write fences earlier coordinators, and tells the next one which records to read. Concurrent
    changes share it.

@@ -20,6 +20,7 @@ from woodpecker.streaming.core.cluster.traffic import (
     rates_in,
 )
 from woodpecker.streaming.core.cluster.workers import member_of
+from woodpecker.streaming.core.features import OLDEST_SERVED
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import PchannelStatus
@@ -47,7 +48,8 @@ class Balancer:
         self._rates: dict[str, Mapping[int, SlotRate]] = {}  # by pchannel and slot
         self._counted_part = 0.0  # of the time of requests
         self.policy = Policy()
-        self.level = 1  # of features
+        self.level = OLDEST_SERVED  # of features
+        self.has_settings = False  # whether the stored policy and level have been read
 
     def measure(self, records: Mapping[str, PchannelRecord]) -> None:
         """Count anew what each node has; before a round of choices."""

@@ -41,7 +41,7 @@ class _Due:
         self.id = record.id
         self.orders = broadcasts.orders_of(record)
         self.copy = copy
-        # Below feature level 10, a leader may know only the request for a single bare copy.
+        # A broadcast that was begun below feature level 10 has no options, and is finished so.
         self.is_bare = record.options is None
         self.outcome: asyncio.Future[Outcome] | None = None
 

@@ -29,8 +29,6 @@ from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.access.grants import Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import CHECK_QUOTA, QUOTA
 from woodpecker.streaming.core.channels import broadcasts
-from woodpecker.streaming.core.channels.broadcasts import Locks
-from woodpecker.streaming.core.features import BARRIERS, needs_level
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import (
     BroadcastKey,
@@ -47,7 +45,6 @@ from woodpecker.streaming.core.records import (
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, PartitionId, Position
 from woodpecker.streaming.core.write.admission import read_only
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, Stored
 from woodpecker.streaming.requests import (
     AppendControl,
@@ -79,7 +76,6 @@ class _Task:
         self.record: BroadcastRecord | None = None
         self.version: str | None = None
         self.error: Exception | None = None
-        self.turn = asyncio.Event()  # set when the locks should be checked again
         self.settled = asyncio.Event()  # set when it is done, parked or has failed to begin
 
     def store(self, stored: Stored[BroadcastRecord]) -> None:
@@ -97,14 +93,12 @@ class BroadcastManager:
         self._owners = owners
         self._settings = context.settings
         self._rules = context.rules
-        self._level = 0
         self._ids = BroadcastIds(context)
         self._appends = BroadcastAppends(
             context, owners, lambda: broadcasts.floor(self._ids.counters)
         )
         self._expirer = BroadcastExpirer(context)
         self._channel = SharedQuestions(context.runtime, self._load_channel)
-        self._locks = Locks()
         self._tasks: dict[int, _Task] = {}  # by ticket
         self._by_key: dict[str, _Task] = {}
         self._tickets = 0
@@ -131,7 +125,6 @@ class BroadcastManager:
         Cancellation: the broadcast continues.
         """
         self._check(request)
-        await self._check_level(request)
         found, targets = await asyncio.gather(
             self._find(request.key), self._targets(request.targets), return_exceptions=True
         )
@@ -156,7 +149,7 @@ class BroadcastManager:
                 payload=request.payload,
                 type=request.type,
                 resources=tuple(sorted(set(request.resources))),
-                options=_options_of(request, targets) if self._level >= BARRIERS else None,
+                options=_options_of(request, targets),
             )
             if found is not None:
                 record = broadcasts.continued(found, record, targets)
@@ -239,14 +232,6 @@ class BroadcastManager:
                 raise _refused(ErrorCode.INVALID, problem)
         if not all(0 <= one <= broadcasts.REMEMBER_MAX_S for one in times):
             text = f"a key can be remembered for 1 to {broadcasts.REMEMBER_MAX_S} seconds"
-            raise _refused(ErrorCode.INVALID, text)
-
-    async def _check_level(self, request: Broadcast) -> None:
-        """Refuse options that the store's feature level does not allow."""
-        if self._level < BARRIERS:
-            self._level = max(await find_level(self._records), self._level)
-        if self._level < BARRIERS and isinstance(request, SendBroadcast):
-            text = needs_level(f"a broadcast with {request.options}", BARRIERS)
             raise _refused(ErrorCode.INVALID, text)
 
     def _check_ready(self) -> None:
@@ -376,8 +361,6 @@ class BroadcastManager:
         self._tickets += 1
         task = _Task(self._tickets, record.key)
         self._tasks[task.ticket] = self._by_key[task.key] = task
-        # An older coordinator can take over only one broadcast for each resource.
-        self._locks.join(task.ticket, record.resources if record.options is None else ())
         return task
 
     def _start(self, task: _Task, work: Coroutine[Any, Any, None]) -> None:
@@ -385,15 +368,12 @@ class BroadcastManager:
             _abandon(task)  # the coordinator has stepped down
 
     def _drop(self, task: _Task) -> None:
-        """Forget a broadcast that has ended, and wake those that wait for resources."""
-        self._locks.leave(task.ticket)
+        """Forget a broadcast that has ended."""
         del self._tasks[task.ticket], self._by_key[task.key]
         task.settled.set()
-        for other in self._tasks.values():
-            other.turn.set()
 
     async def _begin(self, task: _Task, record: BroadcastRecord, before: int) -> None:
-        """Take the locks, an id and the key, then write the PENDING record, which begins it.
+        """Take an id and the key, then write the PENDING record, which begins it.
 
         Args:
             before: the id of the broadcast that this one continues, or 0.
@@ -405,9 +385,6 @@ class BroadcastManager:
             self._appends.expect(record)
 
         try:
-            while not self._locks.may_go(task.ticket):
-                task.turn.clear()
-                await task.turn.wait()
             await self._stamps.check(needs_bucket=False)
             await self._ids.take(take)
             if await self._take_key(record, before):
@@ -472,7 +449,7 @@ class BroadcastManager:
         # The caller need not wait until the id is released.
         task.settled.set()
         if task.record.state is BroadcastState.PARKED:
-            # It keeps its locks and its places, or later broadcasts would overtake it.
+            # It keeps its places, or later broadcasts would overtake it.
             _log.error("broadcast %s is parked: %s", task.key, task.record.reason)
             return
         self._appends.forget(task.record)

@@ -13,7 +13,6 @@ from woodpecker.streaming.core.cluster import put_budget
 from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.put_budget import GRACE_MS, Interval, Spacing
-from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import PchannelRecord
 from woodpecker.streaming.settings import DEFAULTS
 
@@ -29,13 +28,11 @@ class Budgeter:
         membership: Membership,
         pchannels: Pchannels,
         records: Callable[[], Mapping[str, PchannelRecord]],
-        level: Callable[[], int],
     ) -> None:
         self._runtime = runtime
         self._membership = membership
         self._pchannels = pchannels
         self._records = records
-        self._level = level
         self._began_ms = runtime.monotonic_ms()
         self._seen_ms: dict[int, float] = {}  # when each number of processes was last counted
 
@@ -44,7 +41,7 @@ class Budgeter:
         while True:
             await self._runtime.sleep_ms(BUDGET_MS)
             processes, bill = self._count_processes(), self._membership.bill()
-            if bill is not None and self._pchannels.is_loaded and self._level() >= AUTOSCALING:
+            if bill is not None and self._pchannels.is_loaded:
                 self._membership.spacing = self._spacing(bill, processes)
 
     def _count_processes(self) -> int:

@@ -17,7 +17,6 @@ from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
-from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.catalog import (
     RECORDS_AT_ONCE,
@@ -26,7 +25,6 @@ from woodpecker.streaming.metadata.catalog import (
     listed_channels,
 )
 from woodpecker.streaming.metadata.catalog_copy import as_channel
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, Stored
 from woodpecker.streaming.requests import CatalogChanges, SyncCatalog
 
@@ -43,9 +41,9 @@ _log = logging.getLogger("woodpecker.streaming")
 class ChannelCatalog:
     """Answers questions about channels from memory. Every write of their records goes through it.
 
-    From feature level 5 on, no earlier coordinator can change a record once the catalog is loaded
-    [C170] [C171]. Below that level one can, so missing names are looked up in the store, and the
-    records are listed once a minute while the catalog is in use. Use it on one event loop.
+    No earlier coordinator can change a record once the catalog is loaded [C170] [C171]. Those of a
+    store that had no snapshot could, so the records are listed once more a minute after its
+    creation. Use it on one event loop.
 
     Args:
         on_surprise: is called with a record that was found changed in the store.
@@ -65,7 +63,7 @@ class ChannelCatalog:
             context.records, context.runtime, context.epoch, self._channels, self._replaced
         )
         self._loaded = asyncio.Event()
-        self._begun_ms = self._listed_ms = self._used_ms = context.runtime.monotonic_ms()
+        self._begun_ms = context.runtime.monotonic_ms()
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._writes = asyncio.Semaphore(WRITES_AT_ONCE)
         self._in_doubt: set[str] = set()
@@ -84,7 +82,7 @@ class ChannelCatalog:
         found = None
         while found is None:
             try:
-                found = await self._claim()
+                found = await self._snapshot.claim()
                 found = await listed_channels(self._records) if found is None else found
             except WoodpeckerError as error:
                 _log.warning("the channels cannot be loaded yet: %s", error)
@@ -94,13 +92,6 @@ class ChannelCatalog:
         self._changes = ChangeList(self._context.epoch, self._sorted)
         self._loaded.set()
 
-    async def _claim(self) -> dict[str, VchannelRecord] | None:
-        if await find_level(self._records) < CATALOG_SNAPSHOT:
-            return None
-        # A successor that had seen a lower level would write records without using the head.
-        await self._prove()
-        return await self._snapshot.claim()
-
     async def maintain(self) -> None:
         """Do what is due in the background. An idle catalog makes no request.
 
@@ -109,15 +100,9 @@ class ChannelCatalog:
         snapshot, now_ms = self._snapshot, self._runtime.monotonic_ms()
         await in_waves(self._resolve, sorted(self._in_doubt), RECORDS_AT_ONCE)
         await snapshot.save_if_due()
-        if snapshot.is_checked or now_ms < self._listed_ms + LIST_AGAIN_MS:
-            return
-        if snapshot.is_claimed:
-            await self._list_again("")
+        if not snapshot.is_checked and now_ms >= self._begun_ms + LIST_AGAIN_MS:
+            await self._list_again()
             await snapshot.note_checked()
-        elif self._used_ms > self._listed_ms:
-            await self._list_again("")
-            await self._claim()
-            self._listed_ms = self._runtime.monotonic_ms()
 
     async def _resolve(self, name: str) -> None:
         """Find out what became of a write whose outcome is unknown, and keep it from landing later."""
@@ -127,19 +112,16 @@ class ChannelCatalog:
                 self._in_doubt.remove(name)
                 self._snapshot.end_write(name)
 
-    async def _list_again(self, prefix: str) -> None:
-        found = await listed_channels(self._records, prefix)
-        names = {*found, *(one.name for one in self.under(prefix))}
+    async def _list_again(self) -> None:
+        found = await listed_channels(self._records)
+        names = {*found, *self._channels}
         changed = sorted(name for name in names if found.get(name) != self._channels.get(name))
         await in_waves(self.load, changed, RECORDS_AT_ONCE)
 
     # --- answers from memory ---
 
-    async def find(self, names: Sequence[str], *, cached: bool = True) -> list[VchannelRecord]:
+    async def find(self, names: Sequence[str]) -> list[VchannelRecord]:
         """Return the records of those named channels that are active.
-
-        Args:
-            cached: whether memory will do even if earlier coordinators are not fenced.
 
         Raises: Unavailable, InvalidRequest.
         """
@@ -147,17 +129,14 @@ class ChannelCatalog:
         if not await self._is_ready():
             seen = await in_waves(self._records.load, keys, RECORDS_AT_ONCE)
             return _active(one.record for one in seen)
-        is_trusted = cached or self._snapshot.is_claimed
-        if unsure := [name for name in names if not (is_trusted and self._is_active(name))]:
-            await self._confirm(unsure)
+        if not all(map(self._is_active, names)):
+            # Another coordinator may have created them [C173].
+            await self._prove()
         return _active(map(self._channels.get, names))
 
     async def confirm_all(self, prefix: str) -> None:
         """Make sure that ``under`` misses no channel with this prefix. Raises: Unavailable."""
         await self.wait_loaded()
-        if not self._snapshot.is_claimed:
-            await self._list_again(prefix)
-            return
         await self._prove()
         unsure = sorted(name for name in self._in_doubt if name.startswith(prefix))
         await in_waves(self.load, unsure, RECORDS_AT_ONCE)
@@ -181,10 +160,8 @@ class ChannelCatalog:
         """
         if not await self._is_ready(may_describe=may_describe):
             return CatalogChanges(is_loading=True)
-        if request.confirm or request.epoch > self._context.epoch:
+        if request.confirm or request.missing or request.epoch > self._context.epoch:
             await self._prove()
-        if request.missing:
-            await self._confirm(request.missing)
         since = CatalogVersion(request.epoch, request.since)
         changed, until = self._changes.after(since, max(request.limit, 1))
         names = dict.fromkeys(changed)
@@ -212,7 +189,6 @@ class ChannelCatalog:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_ms / 1000):
                     await self._loaded.wait()
-        self._used_ms = self._runtime.monotonic_ms()
         return self._loaded.is_set()
 
     async def _is_ready(self, *, may_describe: bool = False) -> bool:
@@ -224,13 +200,6 @@ class ChannelCatalog:
 
     def _is_active(self, name: str) -> bool:
         return name in self._channels and self._channels[name].state is Life.ACTIVE
-
-    async def _confirm(self, names: Sequence[str]) -> None:
-        """Make sure that no other coordinator has changed these channels [C173]."""
-        if self._snapshot.is_claimed:
-            await self._prove()
-        else:
-            await in_waves(self.load, names, RECORDS_AT_ONCE)
 
     async def _check_leadership(self) -> None:
         record = (await self._records.load(COORDINATOR)).record

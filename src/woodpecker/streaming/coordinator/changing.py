@@ -41,7 +41,7 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
-from woodpecker.streaming.core.features import ARCHIVE, GROWTH_CUTS, QUEUES
+from woodpecker.streaming.core.features import GROWTH_CUTS
 from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name, topic_if_first
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -170,7 +170,7 @@ class Changes:
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
             parts = await self._all_partitions(request.name, request.vcid)
-            source = await check_revert(self._records, parts[0], request)
+            source = check_revert(parts[0], request)
             is_promoted = source_of(parts[0].attributes) is None
             await revert_partitions(
                 self._owners, parts, is_promoted=is_promoted, dry_run=request.dry_run
@@ -331,7 +331,7 @@ class Changes:
         others = await self._partitions.of(topic)
         policy = retention.policy
         # The policy goes first, because its version also keeps out delayed orders for an age.
-        if policy != DEFAULT_POLICY and await find_level(self._records) >= ARCHIVE:
+        if policy != DEFAULT_POLICY:
             await send_policy(self._owners, [*others, topic], policy)
         await in_waves(lambda one: self._keep(one, retention), others, CHANGED_AT_ONCE)
         await self._tell_leader(topic, retention)
@@ -343,7 +343,7 @@ class Changes:
             text = f"channel {record.name!r} has {counted(record.partitions, 'partition')}; the number can only be increased"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         least = max(record.partitions, record.growing_to)
-        if count > least and not request.force and await find_level(self._records) >= QUEUES:
+        if count > least and not request.force:
             await check_queues(self._owners, record)
         if (count := max(count, least)) > record.partitions:
             await self._partitions.check(record.name, count)

@@ -21,14 +21,13 @@ from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.coordinator.mirrors import check_mirror_level
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import CHANGED_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.coordinator.policies import (
-    allowed_by_level,
+    checked,
     first_attributes,
     send_policy,
 )
@@ -42,14 +41,11 @@ from woodpecker.streaming.core.channels.modes import mode_of, with_mark
 from woodpecker.streaming.core.channels.protection import PROTECTED, check_deletable, is_protected
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
-from woodpecker.streaming.core.features import PARTIAL_RESTORES, needs_level
 from woodpecker.streaming.core.mirror.source import begins_mirrored
-from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.catalog_copy import as_channel
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
@@ -160,7 +156,7 @@ class ChannelManager:
 
     async def locate(self, request: Locate) -> Channels:
         """Return those of the named channels that exist. Raises: Unavailable."""
-        found = await self.catalog.find(request.names, cached=request.cached)
+        found = await self.catalog.find(request.names)
         if not request.cached:
             await together(self._await_cover, [one for one in found if needs_cover(one)])
         return Channels(channels=[self._described(record) for record in found])
@@ -205,16 +201,14 @@ class ChannelManager:
             Unavailable: nothing was done.
         """
         _check_retention(request)
-        await check_mirror_level(self._records, request.attributes)
-        request = await allowed_by_level(self._records, request)
+        request = checked(request)
         attributes, age_s = repaired(
             with_mark(without_mark(first_attributes(request))), request.retention_age_s
         )
-        if (await self.defaults.allowed_by_level(request)).default_retention:
+        if request.default_retention:
             attributes, age_s = following(attributes, await self.defaults.load())
         request = replace(request, attributes=attributes, retention_age_s=age_s)
         if request.partitions != 1 or request.own_log or request.name.startswith("_"):
-            await self._check_level()
             await self._partitions.check(request.name, request.partitions)
         await self._check_hides_nothing(request.name)
         # Only the id tells our own creation from somebody else's, and a caller need not give one.
@@ -234,18 +228,10 @@ class ChannelManager:
         topic, _, number = name.rpartition(":")
         if not topic or number != "0":
             return
-        found = await self.catalog.find([name, topic], cached=False)
+        found = await self.catalog.find([name, topic])
         if [(one.name, one.topic) for one in found] == [(topic, "")]:
             text = f"{name!r} is partition 0 of channel {topic!r}: open it, or use another name"
             raise _refused(ErrorCode.EXISTS, text)
-
-    async def _check_level(self) -> None:
-        if await find_level(self._records) < COUNTING:
-            text = (
-                "partitions and names that begin with _ need feature level 2: raise it with `woodpecker cluster "
-                "upgrade` once all members are upgraded"
-            )
-            raise _refused(ErrorCode.INVALID, text)
 
     async def _made(self, request: CreateChannel, topic: str = "") -> VchannelRecord:
         """Return the channel's record, creating the channel if needed. Raises: as ``create``."""
@@ -307,7 +293,6 @@ class ChannelManager:
 
     async def begin_restore(self, request: BeginRestore) -> RestoreBegun:
         """Check that a topic could be created, and reserve its vcids. Raises: as ``create``."""
-        await self._check_restore_level()
         await self._partitions.check(request.name, request.partitions)
         await self._check_hides_nothing(request.name)
         await self.modes.require(request.mode)
@@ -316,7 +301,6 @@ class ChannelManager:
 
     async def finish_restore(self, request: FinishRestore) -> Channel:
         """Create a topic on the log that a restore has written [C245]. Raises: as ``create``."""
-        await self._check_restore_level()
         self._unfinished[request.name] = None
         made = await self._finish(request.name, await self._restores.begin(request))
         if made is None or (made.vcid, made.state) != (request.vcid, Life.ACTIVE):
@@ -326,10 +310,6 @@ class ChannelManager:
         if is_protected(made.attributes):
             await self._note_protection(made)
         return self._described(made)
-
-    async def _check_restore_level(self) -> None:
-        if await find_level(self._records) < PARTIAL_RESTORES:
-            raise _refused(ErrorCode.INVALID, needs_level("restoring a channel", PARTIAL_RESTORES))
 
     async def _add_restored(self, topic: VchannelRecord) -> None:
         """Store the records of a restored topic's partitions. Raises: Refused: EXISTS, GONE."""
@@ -400,9 +380,7 @@ class ChannelManager:
 
         Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
-        await self._check_level()
-        request = await self.defaults.allowed_by_level(request)
-        changed = await self._changes.apply(await allowed_by_level(self._records, request))
+        changed = await self._changes.apply(checked(request))
         if PREFIX + PROTECTED in (*dict(request.attributes), *request.without):
             await self._note_protection(changed)
         return self._described(changed)

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
 
 from woodpecker.streaming.codec.records import TOPIC_DEFAULTS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
-from woodpecker.streaming.coordinator.policies import Request
 from woodpecker.streaming.core.channels.default_retention import FOREVER, inherited_ms, is_outdated
-from woodpecker.streaming.core.features import DEFAULT_RETENTION, FIRST
 from woodpecker.streaming.core.records import Life, TopicDefaults, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
@@ -45,7 +41,6 @@ class Defaults:
         self._catalog = catalog
         self._repair = repair
         self._known = TopicDefaults()
-        self._level = FIRST
         self._turn = asyncio.Lock()
 
     @property
@@ -69,15 +64,6 @@ class Defaults:
                 await self._repair(self._outdated(), 0)
         return self._retention_ms
 
-    async def allowed_by_level(self, request: Request) -> Request:
-        """Drop the wish to follow the default while an older coordinator may take over.
-
-        That one would leave the mark on a topic that it gives an age. Raises: Unavailable.
-        """
-        if request.default_retention and not await self._is_supported():
-            return replace(request, default_retention=False)
-        return request
-
     async def get(self, _request: GetDefaultRetention) -> DefaultRetention:
         """Describe the default. Raises: Unavailable."""
         await self.load()
@@ -91,12 +77,6 @@ class Defaults:
         if (request.retention_ms or 0) < FOREVER:
             text = f"a retention of {request.retention_ms} ms is invalid: give -1 for no limit"
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
-        if not await self._is_supported():
-            text = (
-                f"a default retention needs feature level {DEFAULT_RETENTION}: raise it with "
-                "`woodpecker cluster upgrade` once all members are upgraded"
-            )
-            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         wanted = TopicDefaults(retention_ms=request.retention_ms)
         async with self._turn:
             self.is_loaded = False
@@ -106,11 +86,6 @@ class Defaults:
         await self.load()
         await self._repair(self._outdated(), UPDATE_WAIT_MS)
         return self._described()
-
-    async def _is_supported(self) -> bool:
-        if self._level < DEFAULT_RETENTION:
-            self._level = await find_level(self._records)
-        return self._level >= DEFAULT_RETENTION
 
     def _followers(self) -> list[VchannelRecord]:
         return [

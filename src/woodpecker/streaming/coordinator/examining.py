@@ -13,7 +13,7 @@ from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.health import BrokenLink, HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.sickness import Findings, Vitals
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.features import AUTOSCALING, too_old
+from woodpecker.streaming.core.features import too_old
 
 EXAMINE_MS = 1_000.0
 # A node that reports later than this was cut off, so the diagnoses that it knows may be outdated.
@@ -145,6 +145,4 @@ def _member(node: Node) -> str:
 
 
 def _is_old(node: Node) -> bool:
-    return node.health is None and (
-        node.heard_ms is not None or node.record.features_max < AUTOSCALING
-    )
+    return node.health is None and node.heard_ms is not None

@@ -10,7 +10,6 @@ from woodpecker.base.runtime.waves import together
 from woodpecker.base.text import counted
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
-from woodpecker.streaming.core.features import MIRRORS, REVERTS, needs_level
 from woodpecker.streaming.core.mirror.source import (
     TOPIC_ID,
     MirrorSource,
@@ -20,19 +19,7 @@ from woodpecker.streaming.core.mirror.source import (
 )
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests.mirror import PromotePartitions, RevertMirror, RevertPartitions
-
-
-async def check_mirror_level(records: StreamRecords, attributes: Attributes) -> None:
-    """Refuse a new mirror in a store that older members may have to read [C49]."""
-    if begins_mirrored(attributes) and await find_level(records) < MIRRORS:
-        text = (
-            f"a mirror needs feature level {MIRRORS}: raise it with `woodpecker cluster upgrade` "
-            "once all members are upgraded"
-        )
-        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 def check_same_source(before: Attributes, after: Attributes) -> None:
@@ -70,13 +57,8 @@ async def promote_partitions(
     await _send(owners, requests)
 
 
-async def check_revert(
-    records: StreamRecords, topic: VchannelRecord, request: RevertMirror
-) -> MirrorSource:
+def check_revert(topic: VchannelRecord, request: RevertMirror) -> MirrorSource:
     """Return the source that a topic is to mirror again. Raises: Refused: INVALID, CONDITION."""
-    if await find_level(records) < REVERTS:
-        text = needs_level("reverting a promotion", REVERTS)
-        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
     known = source_of(topic.attributes) or former_source_of(topic.attributes)
     if not request.topic_id or (known is not None and known.topic_id != request.topic_id):
         text = f"{topic.name!r} was not copied from the topic with the id {request.topic_id!r}"

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.modes import CHOICES, MODES
-from woodpecker.streaming.core.features import MODES_BY_CHANNEL, TOO_LOW_FOR_MODES
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests.modes import CheckMode, ModeChecked
 
 # Creating many channels should not read the journals' records for each of them.
@@ -14,7 +12,7 @@ TRUSTED_MS = 2_000.0
 
 
 class Modes:
-    """Checks the feature level and the store. Use it on one event loop."""
+    """Checks the store. Use it on one event loop."""
 
     def __init__(self, context: CoordinatorContext) -> None:
         self._context = context
@@ -27,8 +25,6 @@ class Modes:
             return ""
         if mode and mode not in MODES:
             return f"there is no mode {mode[:100]!r}: give {CHOICES}"
-        if await find_level(self._context.records) < MODES_BY_CHANNEL:
-            return TOO_LOW_FOR_MODES
         if mode and (problem := await self._context.mode_problem(mode)):
             return problem
         self._trusted_until_ms[mode] = now_ms + TRUSTED_MS

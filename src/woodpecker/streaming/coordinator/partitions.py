@@ -85,7 +85,6 @@ class Partitions:
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         check_name(partition_name(topic, count - 1), "channel")
         wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
-        # Below feature level 5, a bucket lists all records to find those with one prefix.
         is_few = count <= LOADED_AT_ONCE
         for record in _existing(await self._load(wanted)) if is_few else await self._named(topic):
             if record.name in wanted and record.topic != topic:

@@ -21,38 +21,20 @@ from woodpecker.streaming.core.channels.topic_policy import (
     marked,
     settings_for,
 )
-from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel
 
 Request = TypeVar("Request", CreateChannel, ChangeChannel)
 
 
-async def allowed_by_level(records: StreamRecords, request: Request) -> Request:
-    """Return the request as far as the store's feature level allows it.
-
-    Below level 3, Kafka's settings are stored without being activated, because applications such as
-    Kafka Streams cannot start if their compacted topics are refused.
-
-    Raises: Refused: INVALID: the request has a native option that cannot be applied. Unavailable.
-    """
+def checked(request: Request) -> Request:
+    """Validate a request, and mark its protection as active. Raises: Refused: INVALID."""
     if request.retention_bytes is not None and request.retention_bytes < 0:
         raise _invalid(f"retention_bytes is {request.retention_bytes}: give a size, or 0 for none")
     if PREFIX + PROTECTED in dict(request.attributes):
-        attributes = activated(request.attributes, await find_level(records))
-        request = replace(request, attributes=attributes)
-    native = [name for name in ("compact", "retention_bytes") if getattr(request, name)]
-    if not (native or request.activate) or await find_level(records) >= ARCHIVE:
-        return request
-    if native:
-        raise _invalid(
-            f"{native[0]} needs feature level {ARCHIVE}: raise it with `woodpecker cluster upgrade` once all members "
-            "are upgraded"
-        )
-    return replace(request, activate=())
+        return replace(request, attributes=activated(request.attributes))
+    return request
 
 
 def first_attributes(request: CreateChannel) -> Attributes:

@@ -12,7 +12,7 @@ from itertools import groupby
 from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.base.runtime.waves import in_pool
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -24,7 +24,6 @@ from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.cluster.rebalancing import LogLoad
 from woodpecker.streaming.core.cluster.traffic import load_of
-from woodpecker.streaming.core.features import AUTOSCALING, SPLITS
 from woodpecker.streaming.core.records import Life, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
@@ -150,11 +149,7 @@ class Rebalancer:
 
     async def follow_level(self) -> None:
         """Put the store's feature level into force. Raises: Unavailable."""
-        level = await find_level(self._context.records)
-        # Whoever sees the new level must also see the count that the upgrade has recorded.
-        if self._balancer.level < AUTOSCALING <= level:
-            await self._pchannels.load_chosen()
-        self._balancer.level = level
+        self._balancer.level = await find_level(self._context.records)
 
     # --- planning ---
 
@@ -199,7 +194,7 @@ class Rebalancer:
             for name, node in fleet.nodes.items()
         )
         is_fixed = self._context.settings.pchannels is not None
-        return self._balancer.level >= AUTOSCALING and not (is_fixed or has_sick)
+        return self._balancer.has_settings and not (is_fixed or has_sick)
 
     def _splits_left(self) -> int:
         return MOST_SPLITS - len(self._pchannels.holders.cessions)
@@ -283,11 +278,6 @@ class Rebalancer:
     def _start(
         self, steps: Sequence[RebalanceStep], reason: str, *, is_chosen: bool = False
     ) -> None:
-        if self._balancer.level < SPLITS and _splits_in(steps):
-            raise InvalidRequest(
-                f"splitting a log needs feature level {SPLITS}: raise it with `woodpecker cluster "
-                "upgrade` once all members are upgraded"
-            )
         # A command that has just failed must still find its fault.
         if steps or reason == ASKED:
             self.fault = ""

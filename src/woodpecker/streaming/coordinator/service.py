@@ -44,7 +44,7 @@ from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.cluster import election
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS
-from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.features import level_problem
 from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import DiscoverDown, DiscoverUp
@@ -116,7 +116,7 @@ class Coordinator:
         self._token = runtime.token()
         self._seen: Seen[CoordinatorRecord] = Seen(record=None, version=None)
         self._sighting: Sighting | None = None
-        self._is_too_old = False
+        self._level_problem = ""
         self._probe = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
         self._mode_problem = mode_problem
@@ -330,15 +330,13 @@ class Coordinator:
     async def _knows_features(self) -> bool:
         """Whether this version can lead a service at its level of features."""
         level, _ = await asyncio.gather(find_level(self._records), self._check_stamps())
-        if level > LEVEL:
-            self.fault = InvalidRequest(
-                f"the service is at feature level {level}, the coordinator at {self._address} "
-                f"knows {LEVEL}: upgrade it"
-            )
-            if not self._is_too_old:
-                _log.error("%s", self.fault)
-        self._is_too_old = level > LEVEL
-        return not self._is_too_old
+        # A repair of old metadata can also leave the level too low, until a member starts.
+        if problem := level_problem(level):
+            self.fault = InvalidRequest(problem)
+            if problem != self._level_problem:
+                _log.error("the coordinator at %s cannot lead: %s", self._address, problem)
+        self._level_problem = problem
+        return not problem
 
     async def _check_stamps(self) -> None:
         """Raise StaleMetadata if the metadata is known to be old.

@@ -85,7 +85,6 @@ class CoordinatorTerm:
             self.membership,
             self.pchannels,
             self.assigner.records,
-            lambda: self.balancer.level,
         )
         owners = Owners(context, self.assigner.record, lambda: self.pchannels.holders)
         self.channels = ChannelManager(
@@ -262,6 +261,7 @@ class CoordinatorTerm:
                 await backoff.pause()
                 continue
             break
+        self.balancer.has_settings = True
         while True:
             await self._runtime.sleep_ms(LEVEL_MS)
             if self.balancer.level < LEVEL:

@@ -22,8 +22,9 @@
 11     added partitions cut every partition
 =====  =======================================================================================
 
-A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
-version before can still open it. It is never lowered.
+A new store begins at the newest level, and the level is never lowered. This version serves stores from
+level 10 on, and raises an older one that far when it starts (``streaming/metadata/older_store.py``).
+The step to level 11 is left to a person, so that the release before can serve the store until then.
 
 [C49] A leader records a level in its log before it writes any record of that level. An older version
 refuses unknown kinds and formats of records, but ignores new fields, and drops them when it rewrites
@@ -38,57 +39,25 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 11  # what this version knows
-ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
-# The level that each feature needs. Below it, none of the feature's records is written [C49].
-ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
-QUEUES = 4
-DEFAULT_RETENTION = KAFKA_ADMIN_VERSIONS = 5
-ACLS_AND_PASSWORDS = 5
-GUARDED_JOURNALS = 11
-PRODUCER_NAMES_BY_CHANNEL = 5
-CATALOG_SNAPSHOT = EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
-BOUNDED_DELETIONS = 5
-INDEXED_SEGMENTS = 5
-MIRRORS = 5
-SPLITS = 5
-PROTECTION = 6
-REVERTS = 6
-MODES_BY_CHANNEL = 6
-READ_QUOTAS = 6
-# Older members would take a copier's commit for a sign that its group has not moved [C270].
-COPIES_BY_PARTITION = 6
-# An older coordinator would finish an interrupted one with empty partitions.
-PARTIAL_RESTORES = 7
-# Older members would take an empty cleanup policy for `delete`.
-EMPTY_POLICY = 7
-# Older members would let a channel have any mode.
-LIMITS_ON_MODES = 7
-GROUPS_AND_ISSUERS = 7
-# Older commands drain a journal only after its member has been called safe to terminate.
-JOURNALS_IN_DRAINS = 7
-# A split is permanent, so none is made unasked while an upgrade can still be rolled back.
+FIRST, OLDEST_SERVED, LEVEL = 1, 10, 11
+
+# Stored data is read by the level that its log or store had when it was written.
+COUNTING = 2
+ARCHIVE = 3
+SUBSCRIPTIONS_IN_LOG = BOUNDED_DELETIONS = CATALOG_SNAPSHOT = 5
+REVERTS = COPIES_BY_PARTITION = 6
 AUTOSCALING = 8
-# Older members would load a whole slice or object into memory.
-JOINS = 9
-# Older members would go on to copy the whole log.
-PARTIAL_ARCHIVES = 9
-# Older members write no stamps, so they could add a user without leaving a trace [C600].
-STAMPS = 9
-# Earlier versions check sequence numbers in a replay, so they must not know more sessions.
 SESSION_SWEEPS = 9
-# An older coordinator would drop the options of a broadcast, and not keep barriers in order.
-BARRIERS = 10
-# An older successor would not wait for the lease of a leader that is not fenced [C822].
-JOURNAL_PROOFS = 10
+
+# These features wait for their level, because members of the release before may still run [C49].
+# Those cannot present the secret in the store to a journal [C1001].
+GUARDED_JOURNALS = 11
 # An older leader would take keys that were divided by an outdated number [C961].
 GROWTH_CUTS = 11
 # An older leader would count the id of a dead letter towards the limits for properties.
 IDS_IN_LETTERS = 11
 # An older member would take access away without noting that [C1012].
 ACCESS_NOTES = 11
-# Members that know this level make cuts for backups. The store itself needs only level 5 for that.
-CUTS = 6
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:
@@ -105,7 +74,19 @@ def needs_level(what: str, level: int) -> str:
     return f"{what} needs feature level {level}: {advice}"
 
 
-TOO_LOW_FOR_MODES = needs_level("a mode for one channel", MODES_BY_CHANNEL)
+def level_problem(level: int) -> str:
+    """Say why this version must not write to a service at this level, or return ""."""
+    if level > LEVEL:
+        return (
+            f"the store is at feature level {level}, and this version knows only {LEVEL}: "
+            "start a newer version, because the level cannot be lowered"
+        )
+    if level < OLDEST_SERVED:
+        return (
+            f"the store is at feature level {level}, and this version needs {OLDEST_SERVED}: stop all "
+            "members, back up the store with the old version, and then start this one, which raises it"
+        )
+    return ""
 
 
 def too_old(nodes: Iterable[NodeRecord], level: int) -> list[str]:

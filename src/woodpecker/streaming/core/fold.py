@@ -32,6 +32,7 @@ from woodpecker.streaming.core.batch_meta import (
 from woodpecker.streaming.core.features import (
     ARCHIVE,
     COPIES_BY_PARTITION,
+    COUNTING,
     REVERTS,
     SESSION_SWEEPS,
     SUBSCRIPTIONS_IN_LOG,
@@ -40,7 +41,6 @@ from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import with_copies
 from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.offsets import (
-    COUNTING,
     Offsets,
     counted,
     delivered,

@@ -24,7 +24,6 @@ from msgspec import Struct
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
 from woodpecker.streaming.core.txn.records import Marker
 
-COUNTING = 2  # the feature level at which counting begins
 # A session recognizes repeats of its newest batches, as many as a client can have in flight.
 KEPT_BATCHES = 5
 SEQUENCES = 1 << 31  # sequence numbers wrap around to 0 here

@@ -24,14 +24,6 @@ from woodpecker.streaming.core.backup.notes import (
     takes_away,
     within,
 )
-from woodpecker.streaming.core.features import (
-    ACLS_AND_PASSWORDS,
-    GROUPS_AND_ISSUERS,
-    LIMITS_ON_MODES,
-    READ_QUOTAS,
-    needs_level,
-)
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.notes import ServiceNotes
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -42,7 +34,6 @@ START_S = 10.0  # the longest that a start waits for a bucket that it can do wit
 RELOAD_S = 30.0  # the longest that a poll may hang
 TRUSTED_MS = 600_000.0  # rules that cannot be read again admit users for so long [C1015]
 RENEW_MS = 15_000.0  # both secrets count for so long
-NEEDS_UPGRADE = "ACLs and passwords need feature level 5: run `woodpecker cluster upgrade`"
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -74,9 +65,9 @@ class AccessRecords:
     async def change(self, decide: Callable[[Rules], Rules]) -> Rules:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
-        Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level. Unavailable: the bucket has not noted a first
-            demand for logins [C1011]. OutcomeUnknown: it has not noted a loss of access [C1012].
+        Raises: what ``decide`` or ``StreamRecords.change`` raises. Unavailable: the bucket has not
+            noted a first demand for logins [C1011]. OutcomeUnknown: it has not noted a loss of
+            access [C1012].
         """
         before, after = await self._store(decide)
         if (notes := self._notes) is None:
@@ -171,15 +162,6 @@ class AccessRecords:
             # After a lost reply, the last decision sees the change itself.
             nonlocal replaced
             replaced = before
-            if after.has_acls_or_passwords and await find_level(self._records) < ACLS_AND_PASSWORDS:
-                raise InvalidRequest(NEEDS_UPGRADE)
-            if after.has_read_quotas and await find_level(self._records) < READ_QUOTAS:
-                raise InvalidRequest(needs_level("a quota on reading (--read-rate)", READ_QUOTAS))
-            if after.has_limits_on_modes and await find_level(self._records) < LIMITS_ON_MODES:
-                raise InvalidRequest(needs_level("a quota on modes (--modes)", LIMITS_ON_MODES))
-            if after.has_groups_or_issuers and await find_level(self._records) < GROUPS_AND_ISSUERS:
-                what = "a rule for a group, or for a user of a named issuer,"
-                raise InvalidRequest(needs_level(what, GROUPS_AND_ISSUERS))
             if logins_of(after) is Logins.DEMANDED and logins_of(before) is not Logins.DEMANDED:
                 await self._announce_demand()
 

@@ -90,7 +90,7 @@ def existing(found: Iterable[VchannelRecord | None]) -> Records:
 class CatalogSnapshot:
     """Keeps the snapshot valid while one coordinator changes records. Use it on one event loop.
 
-    It writes nothing before ``claim``.
+    Call ``claim`` first.
 
     Args:
         channels: the coordinator's catalog, which the caller keeps current.
@@ -119,11 +119,6 @@ class CatalogSnapshot:
         # The version of the last own write to each record that the head has named ever since.
         self._own_versions: dict[str, str] = {}
         self._commit = SharedCall(self._write)
-
-    @property
-    def is_claimed(self) -> bool:
-        """Whether earlier coordinators are kept from writing records."""
-        return self._stored is not None
 
     @property
     def is_checked(self) -> bool:
@@ -157,25 +152,24 @@ class CatalogSnapshot:
         Raises: Unavailable.
         """
         self._writing.add(name)
-        if self.is_claimed and (version is None or self._own_versions.get(name) != version):
+        if version is None or self._own_versions.get(name) != version:
             await self._commit()
 
     def end_write(self, name: str, own_version: str | None = None) -> None:
         """Note that the catalog has the record, and that no write to it is under way."""
         self._writing.discard(name)
-        if self.is_claimed and own_version is not None:
+        if own_version is not None:
             self._own_versions[name] = own_version
 
     def note_change(self, name: str) -> None:
         """Note that a record has changed in the catalog."""
-        if self.is_claimed:
-            self._unsaved.add(name)
+        self._unsaved.add(name)
 
     async def save_if_due(self) -> None:
         """Update the snapshot if a successor would have much to read. Raises: Unavailable."""
         # The head still names the writes that were under way when the pages were last saved.
         finished = set(self._head.pending).difference(self._writing, _unreadable(self._records))
-        if self.is_claimed and (self._is_due() or len(finished) >= SAVE_AFTER_CHANGES):
+        if self._is_due() or len(finished) >= SAVE_AFTER_CHANGES:
             await self._commit()
 
     async def note_checked(self) -> None:

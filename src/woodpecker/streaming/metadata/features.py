@@ -1,22 +1,22 @@
-"""The store's feature level: read, decided for a new store, raised by a person."""
+"""The store's feature level: reading it, deciding it for a new store, and raising it."""
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.base.runtime.runtime import Runtime
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES, PCHANNELS
 from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
-from woodpecker.streaming.core.features import AUTOSCALING, FIRST, LEVEL, first_level, too_old
+from woodpecker.streaming.core.features import (
+    AUTOSCALING,
+    LEVEL,
+    first_level,
+    level_problem,
+    too_old,
+)
 from woodpecker.streaming.core.records import Counters, Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
-
-RELOAD_MS = 1000.0
-RELOAD_TIMEOUT_S = 1.0
 
 
 async def find_level(records: StreamRecords) -> int:
@@ -33,50 +33,15 @@ async def find_level(records: StreamRecords) -> int:
     return stored.record.level
 
 
-async def refuse_unknown_level(records: StreamRecords) -> None:
-    """Keep out a member that could lead no log, so that a rollback stops at its first one.
+async def require_served_level(records: StreamRecords) -> None:
+    """Keep this version from changing a service that it cannot serve. It writes nothing.
 
-    Raises: InvalidRequest: this version is too old. Unavailable.
+    Raises: InvalidRequest: the store is too old or too new. Unavailable.
     """
-    found = (await records.load(FEATURES)).record
-    if found is not None and found.level > LEVEL:
-        raise InvalidRequest(
-            f"the store is at feature level {found.level}, and this version knows only {LEVEL}: "
-            "start a newer version, because the level cannot be lowered"
-        )
-
-
-class KnownLevel:
-    """Caches the store's feature level, and notices when it is raised. Call ``load`` first."""
-
-    def __init__(
-        self, records: StreamRecords, runtime: Runtime, every_ms: float = RELOAD_MS
-    ) -> None:
-        self._every_ms = every_ms
-        self._records = records
-        self._runtime = runtime
-        self._level = FIRST
-        self._reload_ms = 0.0
-        self._reloading = asyncio.Lock()
-
-    async def load(self) -> None:
-        """Read the level from the store. Raises: WoodpeckerError."""
-        self._level = max(self._level, await find_level(self._records))
-
-    def is_newest(self) -> bool:
-        """Return whether it is the highest level of this version, so that it cannot change."""
-        return self._level == LEVEL
-
-    async def get(self) -> int:
-        """Return the level as of a moment ago, or the last known one if the store is slow or down."""
-        if self._level < LEVEL:
-            async with self._reloading:
-                if self._runtime.monotonic_ms() >= self._reload_ms:
-                    with suppress(WoodpeckerError, TimeoutError):
-                        async with asyncio.timeout(RELOAD_TIMEOUT_S):
-                            await self.load()
-                    self._reload_ms = self._runtime.monotonic_ms() + self._every_ms
-        return self._level
+    # A new store gets its level before its first log, so the counters are read first.
+    counters = (await records.load(COUNTERS)).record
+    if problem := level_problem(first_level((await records.load(FEATURES)).record, counters).level):
+        raise InvalidRequest(problem)
 
 
 async def check_members(records: StreamRecords, level: int) -> str:
@@ -110,7 +75,12 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
         WoodpeckerError.
     """
     await check_members(records, level)
-    if ((await records.load(FEATURES)).record or Features()).level < AUTOSCALING <= level:
+    return await write_level(records, level)
+
+
+async def write_level(records: StreamRecords, level: int) -> Features:
+    """Raise the store to at least ``level``, whoever runs. Raises: WoodpeckerError."""
+    if ((await records.load(FEATURES)).record or Features()).level < AUTOSCALING:
         await _keep_logs_fast(records)
 
     def decide(found: Features | None) -> Features:

@@ -1,8 +1,7 @@
 """The heartbeat of a streaming node or coordinator.
 
 If the store has leases (``log/metadata/presence.py``), a heartbeat reads the record and writes nothing.
-If each write costs money, heartbeats are rare, and the record says so. Members of the first release
-would take both for silence, so every heartbeat is written until the feature level has been raised.
+If each write costs money, heartbeats are rare, and the record says so.
 """
 
 from __future__ import annotations
@@ -15,8 +14,6 @@ from woodpecker.base.runtime.runtime import Runtime
 from woodpecker.log.metadata.beats import Heartbeat
 from woodpecker.log.metadata.presence import Presence
 from woodpecker.streaming.codec.records import Key, alive
-from woodpecker.streaming.core.features import ANNOUNCED
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 
 BEATS_PER_TTL = 3
@@ -76,7 +73,6 @@ class HeartbeatSession(Heartbeat[R]):
         self._after_beat = after_beat
         self.ttl_ms = 0  # as last written
         self._sent: R | None = None  # the last record that we tried to write
-        self._has_level = False
 
     @property
     def proof_age_ms(self) -> float:
@@ -115,18 +111,12 @@ class HeartbeatSession(Heartbeat[R]):
         return None
 
     async def _renew(self) -> str | None:
-        if await self._is_understood() and await self._presence.show(self._holder):
+        if await self._presence.show(self._holder):
             return await self._write(lambda _: None, reload=True)
-        ttl_ms = self._slow_ttl_ms if self._has_level else 0
+        ttl_ms = self._slow_ttl_ms
         lost = await self._write(lambda old: self._beaten(old, ttl_ms), reload=self._is_unsure)
         self.ttl_ms = ttl_ms
         return lost
-
-    async def _is_understood(self) -> bool:
-        """Return whether all watchers understand leases. The feature level never decreases."""
-        if not self._has_level and (self._slow_ttl_ms or self._records.store.can_announce):
-            self._has_level = await find_level(self._records) >= ANNOUNCED
-        return self._has_level
 
     async def _put(self, record: R) -> str:
         self._sent, sent_ms = record, self._runtime.monotonic_ms()

@@ -16,9 +16,7 @@ from woodpecker.log.rules.membership import NodeState
 from woodpecker.streaming.codec.records import FEATURES, KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.forgetting import Affiliation, obstacle_to_return
 from woodpecker.streaming.core.cluster.workers import INFIX, member_of, split_name
-from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import Features, NodeRecord
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
@@ -238,13 +236,12 @@ async def forget_addresses(records: StreamRecords) -> None:
     """Remove the Kafka addresses of all forgotten nodes, which keep their broker ids.
 
     A node that returns registers first, and then writes the brokers' record. This reads them in the
-    opposite order, so it either sees the node or loses the compare-and-swap. Older versions skip
-    that write if their addresses are unchanged, so nothing is removed while they may still run.
+    opposite order, so it either sees the node or loses the compare-and-swap.
 
     Raises: Conflict, OutcomeUnknown, Unavailable: try again.
     """
     seen = await records.load(KAFKA_BROKERS)
-    if seen.record is None or await find_level(records) < AUTOSCALING:
+    if seen.record is None:
         return
     brokers = []
     for broker in seen.record.brokers:

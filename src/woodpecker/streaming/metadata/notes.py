@@ -22,7 +22,7 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup import notes
 from woodpecker.streaming.core.backup.notes import AccessNote, Logins, SettingsNote
-from woodpecker.streaming.core.features import ACCESS_NOTES, STAMPS
+from woodpecker.streaming.core.features import ACCESS_NOTES
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.stamps import (
@@ -203,7 +203,7 @@ class ServiceNotes:
         if self.has_seen_demand:
             self._is_demand_noted = False
             await self.note_demand()
-        elif rules.is_open and notes.OPEN not in keys and await find_level(self._records) >= STAMPS:
+        elif rules.is_open and notes.OPEN not in keys:
             await self._create(notes.OPEN)
 
     async def _update_access(self, keys: list[str]) -> bool:

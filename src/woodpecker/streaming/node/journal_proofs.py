@@ -8,7 +8,6 @@ from woodpecker.log.rules import journal_proofs as rules
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.log.write.writer import LogWriter
 from woodpecker.observability.names import Counter
-from woodpecker.streaming.core.features import JOURNAL_PROOFS
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -21,11 +20,7 @@ async def prove_read_point(leader: PchannelLeader) -> None:
     """
     sequencer = leader.sequencer
     begun_us = sequencer.monotonic_us
-    is_proven = (
-        sequencer.fold.features >= JOURNAL_PROOFS
-        and await LogSpace(leader.writer).has_no_successor()
-        and sequencer.ended is None
-    )
+    is_proven = await LogSpace(leader.writer).has_no_successor() and sequencer.ended is None
     if not is_proven:
         await leader.prove()
         return

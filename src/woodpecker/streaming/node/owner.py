@@ -33,7 +33,7 @@ from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.cluster import owner as machine
 from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, Event, SplitState, State
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
-from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.features import LEVEL, level_problem
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord, splits_of
@@ -389,10 +389,8 @@ class PchannelOwner:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
         self.log_name, self.pin, self._log_id = record.log, record.mode, record.log_id
         context.stamps.assignment = record
-        if self._level > LEVEL:
-            raise CannotOpen(
-                f"the service is at feature level {self._level}, this node knows {LEVEL}"
-            )
+        if problem := level_problem(self._level):
+            raise CannotOpen(problem)
         log, _ = await asyncio.gather(
             context.client.open_log(self.log_name), context.stamps.check()
         )

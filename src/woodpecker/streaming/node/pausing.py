@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.backup.cut import LONG_PAUSE_MS
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
 
@@ -15,7 +14,6 @@ async def pause_log(leader: PchannelLeader, request: PauseLog) -> ConfirmedEnd:
         leader.sequencer.pause(min(request.pause_ms, LONG_PAUSE_MS))
         return end
     leader.sequencer.resume()
-    # Below this level, subscriptions are stored beside the log, where no pause reaches them.
-    await leader.require_level(SUBSCRIPTIONS_IN_LOG, "a backup of one moment")
+    leader.check_serving()
     await leader.prove()
     return end

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Commit
-from woodpecker.streaming.core.features import PARTIAL_RESTORES
 from woodpecker.streaming.core.groups import share
 from woodpecker.streaming.core.groups.records import Committed, Group, size_of_offset
 from woodpecker.streaming.core.txn.records import in_parts
@@ -12,12 +11,10 @@ from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.requests import Done
 from woodpecker.streaming.requests.backup import RestoreGroup, RestoreShareGroup
 
-WHAT = "restoring a channel"
-
 
 async def restore_group(leader: PchannelLeader, request: RestoreGroup) -> Done:
     """Commit the offsets. Raises: Refused."""
-    await leader.require_level(PARTIAL_RESTORES, WHAT, is_final=True)
+    leader.check_serving()
     name, known = (
         request.group,
         dict(leader.sequencer.fold.groups.get(request.group, Group()).offsets),
@@ -40,7 +37,7 @@ async def restore_group(leader: PchannelLeader, request: RestoreGroup) -> Done:
 
 async def restore_share_group(leader: PchannelLeader, request: RestoreShareGroup) -> Done:
     """Add the topic to the group, which is created if it has been deleted. Raises: Refused."""
-    await leader.require_level(PARTIAL_RESTORES, WHAT, is_final=True)
+    leader.check_serving()
     fold, name = leader.sequencer.fold, request.group
     found = fold.share_groups.get(name, share.ShareGroup())
     records: list[share.ShareRecord] = []

@@ -61,8 +61,8 @@ class Serving(Protocol):
     def refusal(self) -> Refusal | None:
         """The reason why the leader admits nothing, or None while it is serving."""
 
-    async def require_level(self, level: int, what: str, *, is_final: bool = False) -> None:
-        """Raise Refused unless this log may hold records of a feature level."""
+    def check_serving(self) -> None:
+        """Raise Refused if the leader admits nothing any more."""
 
     async def settled(self) -> None:
         """Wait until everything sequenced so far is acknowledged. Raises: Refused."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
@@ -17,7 +16,7 @@ async def configure_share_group(
     Raises: Refused (MOVED, LATER, UNAVAILABLE, INVALID).
     """
     if changes := dict.fromkeys(request.without) | dict(request.settings):
-        await leader.require_level(QUEUES, "a share group")
+        leader.check_serving()
         groups = leader.sequencer.fold.share_groups
         if request.settings and (text := room_problem(groups, request.group, has_topics=False)):
             raise invalid(text)

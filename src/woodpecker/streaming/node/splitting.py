@@ -20,7 +20,6 @@ from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.streaming.codec.origins import ORIGIN, encode_origin
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.cluster.owner import SplitState
-from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits import layout as splits
 from woodpecker.streaming.core.splits.cutting import cutting_child, split_refusal
@@ -141,8 +140,7 @@ class Splitting:
     async def _check(self) -> None:
         leader = self._leader
         await leader.context.stamps.check()
-        if await leader.has_level(SPLITS):
-            await leader.subscriptions.finish_migration()
+        await leader.subscriptions.finish_migration()
         if (refusal := split_refusal(leader.sequencer.fold)) is not None:
             raise Refused(refusal)
         await self._check_backups()

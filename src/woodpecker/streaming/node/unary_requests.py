@@ -26,7 +26,7 @@ from woodpecker.streaming.core.batch_meta import (
     Keep,
     Trim,
 )
-from woodpecker.streaming.core.features import ARCHIVE, BARRIERS, GROWTH_CUTS, MIRRORS
+from woodpecker.streaming.core.features import GROWTH_CUTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import TxnOutcome
 from woodpecker.streaming.core.values import Position
@@ -54,12 +54,6 @@ from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
 
 _BROADCASTS = Writer("broadcasts")  # together they get the share of one client
-_LEVELS = {
-    "vc-policy": (ARCHIVE, "a policy"),
-    "vc-grow": (GROWTH_CUTS, "a cut for added partitions"),
-    "vc-mirror": (MIRRORS, "a mirror"),
-    "broadcasts": (BARRIERS, "a broadcast with options"),
-}
 
 
 async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
@@ -164,8 +158,9 @@ async def append_control(
     if request.kind == ALIGN_TICKS:
         tick = leader.sequencer.align_clock(request.tick)
         return requests.ControlWritten(position=Position(-1, tick=tick))
-    if request.kind in _LEVELS:
-        await leader.require_level(*_LEVELS[request.kind])
+    if request.kind == "vc-grow":
+        await leader.require_level(GROWTH_CUTS, "a cut for added partitions")
+    leader.check_serving()
     if request.kind == "broadcasts":
         return await _append_broadcasts(leader, request)
     judged = _judged(leader, request)

@@ -49,10 +49,7 @@ class Roll(Request[Done]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Locate(Request["Channels"]):
-    """-> Channels: those that exist, in any order.
-
-    Below feature level 5, the coordinator reads their records unless ``cached`` is set.
-    """
+    """-> Channels: those that exist, in any order. ``cached`` has no effect."""
 
     names: Sequence[str]
     cached: bool = False

@@ -15,6 +15,6 @@ class ModeChecked:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckMode(Request["ModeChecked"]):
-    """Asks whether a new channel can have a mode. With "", only the feature level is checked."""
+    """Asks whether a new channel can have a mode."""
 
     mode: str = ""

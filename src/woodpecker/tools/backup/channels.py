@@ -20,7 +20,7 @@ from woodpecker.log.handle import Log
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment as Service
-from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS, VCHANNELS
+from woodpecker.streaming.codec.records import TOPIC_DEFAULTS, VCHANNELS
 from woodpecker.streaming.core.archive.merging import slice_bytes_of
 from woodpecker.streaming.core.backup import extracting as rules
 from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
@@ -30,12 +30,17 @@ from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import default_retention
 from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.topic_attributes import repaired
-from woodpecker.streaming.core.features import GROWTH_CUTS, JOINS, PARTIAL_RESTORES, needs_level
+from woodpecker.streaming.core.features import (
+    GROWTH_CUTS,
+    OLDEST_SERVED,
+    needs_level,
+)
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import log_of
+from woodpecker.streaming.metadata.features import find_level, require_served_level
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
@@ -104,6 +109,7 @@ class ChannelRestore:
             Corrupt: the backup lacks something of it. Nothing is restored.
             OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
         """
+        await require_served_level(self._records)
         await self._load_sources()
         topic = await self._topic(ages)
         if await self._is_there(topic, ages):
@@ -326,7 +332,7 @@ class ChannelRestore:
 
     def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
         """Return the fold of the new log, still without messages."""
-        fold = rules.fold_after(self._sources, PARTIAL_RESTORES, len(self._missing))
+        fold = rules.fold_after(self._sources, OLDEST_SERVED, len(self._missing))
         left_out = self._left_out()
         for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
             rules.add_partition(
@@ -343,10 +349,7 @@ class ChannelRestore:
         )
         for index, one in enumerate(self._partitions):
             by_log[self._backup.holder(one)][one.vcid] = first + index
-        features = (await self._records.load(FEATURES)).record
-        # Members below this level would load a large slice whole.
-        has_joins = features is not None and features.level >= JOINS
-        if fold.growths and (features is None or features.level < GROWTH_CUTS):
+        if fold.growths and await find_level(self._records) < GROWTH_CUTS:
             raise InvalidRequest(needs_level("restoring a channel that has grown", GROWTH_CUTS))
         for pchannel, new in by_log.items():
             source = await self._backup.fold(pchannel)
@@ -355,10 +358,8 @@ class ChannelRestore:
                 async for old, reader, data in slices:
                     if data is not None:
                         await writer.add_slice(new[old], reader.of, data)
-                    elif has_joins:
-                        await writer.add_large(new[old], reader)
                     else:
-                        await writer.add_divided(new[old], reader, sizes[old])
+                        await writer.add_large(new[old], reader)
             rest = await self._backup.rest(pchannel, list(new), decided)
             async with aclosing(rest.entries()) as entries:
                 async for old, entry in entries:

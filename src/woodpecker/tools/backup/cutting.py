@@ -15,7 +15,7 @@ from woodpecker.log.environment import Environment
 from woodpecker.log.read.reader_start import find_acknowledged_tail
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState, as_at_cut, moved
-from woodpecker.streaming.core.features import CUTS, SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.cuts import wait_for_cut
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -73,7 +73,7 @@ async def _have_stood_still(
     env: Environment, values: Values, first: Mapping[str, CopyPlan]
 ) -> bool:
     """Read the second round of tails, and return whether it confirms the first [C223]."""
-    has_cursors = _level_of(values) < SUBSCRIPTIONS_IN_LOG
+    has_cursors = _has_cursors(values)
 
     async def is_unchanged(plan: CopyPlan) -> bool:
         manifest = plan.snapshot.manifest
@@ -89,8 +89,9 @@ async def _have_stood_still(
     return all(await in_pool(is_unchanged, list(first.values()), TAILS_AT_ONCE))
 
 
-def _level_of(values: Values) -> int:
-    return (one_of(values, codec.FEATURES) or Features()).level
+def _has_cursors(values: Values) -> bool:
+    """Return whether subscriptions are stored beside the logs, where no pause reaches them."""
+    return (one_of(values, codec.FEATURES) or Features()).level < SUBSCRIPTIONS_IN_LOG
 
 
 def _check_possible(env: Environment, values: Values) -> None:
@@ -100,9 +101,7 @@ def _check_possible(env: Environment, values: Values) -> None:
     coordinator = one_of(values, codec.COORDINATOR)
     if coordinator is None or not coordinator.holder:
         raise NoCut("the service has no coordinator")
-    if coordinator.features_max < CUTS:
-        raise NoCut("the coordinator runs an older version", is_final=True)
-    if _level_of(values) < SUBSCRIPTIONS_IN_LOG:
+    if _has_cursors(values):
         text = "the store's feature level is too low; `woodpecker cluster upgrade` raises it"
         raise NoCut(text, is_final=True)
 

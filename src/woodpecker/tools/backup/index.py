@@ -18,13 +18,6 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.log.export.export import ExportReport
 from woodpecker.log.formats.records import digest_of
 from woodpecker.streaming.codec import records as codec
-from woodpecker.streaming.core.features import (
-    AUTOSCALING,
-    BARRIERS,
-    JOINS,
-    PARTIAL_RESTORES,
-    SPLITS,
-)
 from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
@@ -34,7 +27,6 @@ from woodpecker.tools.backup.core.place_format import MARKER
 from woodpecker.tools.backup.records import (
     Values,
     encoded,
-    one_of,
 )
 
 FORMAT = 7
@@ -117,21 +109,6 @@ def make_empty(directory: Path) -> None:
         raise InvalidRequest(f"{directory} cannot be made: {error.strerror}") from error
 
 
-def _format_of(backup: Backup) -> int:
-    """Make older versions, which do not check the level, refuse before they import any log."""
-    features = one_of(backup.records, codec.FEATURES)
-    level = 1 if features is None else features.level
-    if level >= BARRIERS:
-        return FORMAT
-    if level >= JOINS:
-        return 6
-    if level >= AUTOSCALING:
-        return 5
-    if backup.lacks or level >= PARTIAL_RESTORES:
-        return 4
-    return 1 if level < SPLITS else 2 if level == SPLITS else 3
-
-
 def encode_index(
     backup: Backup,
     recipes: Mapping[str, Chunk] | None = None,
@@ -141,7 +118,7 @@ def encode_index(
     """Encode an index. That of a backup in a place also refers to the recipe of each log."""
     document: dict[str, object] = {
         "woodpecker": "backup",
-        "format": _format_of(backup),
+        "format": FORMAT,
         "logs": backup.logs,
         "tails": backup.tails,
         "records": {key: base64.b64encode(v).decode() for key, v in backup.records.items()},

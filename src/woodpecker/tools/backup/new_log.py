@@ -27,7 +27,6 @@ from woodpecker.log.continuation import create_continuation
 from woodpecker.log.environment import Environment
 from woodpecker.log.formats.block import Buffer
 from woodpecker.log.formats.checksum import Checksum
-from woodpecker.log.formats.compression import NONE
 from woodpecker.log.formats.records import digest_of
 from woodpecker.log.handle import Log
 from woodpecker.log.integrity.large_objects import digest_of_parts, in_parts
@@ -167,25 +166,11 @@ class ArchiveWriter:
         await self._read_back(stored, digest)
         self.slices[vcid].append(moved)
 
-    async def add_divided(self, vcid: int, reader: SliceReader, slice_bytes: int) -> None:
-        """Add the messages of a large slice as slices of this size."""
-        made = self.slices[vcid]
-        first = len(made)
-        async with closing(reader.entries()) as blocks:
-            async for entries, compression in blocks:
-                for entry in entries:
-                    await self.add_entry(vcid, entry, slice_bytes, compression)
-        if vcid in self._writers:
-            self._finish(vcid)
-        made[first:] = [one.with_notes_of(reader.of) for one in made[first:]]
-
-    async def add_entry(
-        self, vcid: int, entry: Entry, slice_bytes: int, compression: int = NONE
-    ) -> None:
+    async def add_entry(self, vcid: int, entry: Entry, slice_bytes: int) -> None:
         """Add an entry to a new slice, which is finished at this size."""
         if vcid not in self._writers:
             self._writers[vcid] = SliceWriter(
-                vcid, SETTINGS.archive_block_bytes, compression, has_end_index=True
+                vcid, SETTINGS.archive_block_bytes, has_end_index=True
             )
         writer = self._writers[vcid]
         before = writer.size_bytes

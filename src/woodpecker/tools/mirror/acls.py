@@ -114,11 +114,6 @@ class AclCopier:
 
     async def _create(self, acls: Sequence[Acl]) -> dict[Acl, str]:
         """Create these ACLs, and return the reason for each one that failed."""
-        # A service below the feature level for groups refuses the whole request that has one.
-        of_users = await self._request([one for one in acls if not one.group])
-        return of_users | await self._request([one for one in acls if one.group])
-
-    async def _request(self, acls: Sequence[Acl]) -> dict[Acl, str]:
         if not acls:
             return {}
         request = CreateAclsRequest(creations=[creation_of(one) for one in acls])

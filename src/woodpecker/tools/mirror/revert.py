@@ -239,8 +239,6 @@ class Revert:
         own = {key for key in offsets if self._partitions[key].vcid in state.own}
         if not (own or active):
             return None
-        if not (state.is_followed or active):
-            self._remarks.append(f"group {name} may not be copied again below feature level 6")
         committed, is_active_there = {}, False
         if there is not None:
             committed = await source.committed(there)

@@ -15,6 +15,7 @@ from woodpecker.log.cursor import cursors_of
 from woodpecker.log.upkeep.held_deletions import seeing_deleted
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.codec.records import COUNTERS, KAFKA_BROKERS, NODES
+from woodpecker.streaming.core.features import OLDEST_SERVED
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.tools import backup
 
@@ -32,7 +33,7 @@ async def check(store):
         found = [(int(m.payload), m.offset) async for m in orders.consume(end="tail")]
         assert sorted(found) == [(number, number // 2) for number in range(7)]
     records = records_of(store)
-    assert await find_level(records) == 8
+    assert await find_level(records) == OLDEST_SERVED
     assert (await records.load(COUNTERS)).record.chosen == CHOSEN
     _, departed = (await records.load(KAFKA_BROKERS)).record.brokers
     assert (departed.node, departed.number, departed.addresses) == ("leaves", 2, ())

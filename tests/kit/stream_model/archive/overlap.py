@@ -23,7 +23,7 @@ from woodpecker.streaming.core.archive.expiry import NOT_HELD, Expiry, limits_of
 from woodpecker.streaming.core.archive.overlap import Part, Unrecorded
 from woodpecker.streaming.core.archive.records import ArchiveObject, Extension
 from woodpecker.streaming.core.batch_meta import Body, Create, Delete, ExactCut, Keep, Term
-from woodpecker.streaming.core.features import EXACT_STARTS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.read.start import moves_start
 from woodpecker.streaming.core.splits.records import Cede
 from woodpecker.streaming.core.splits.slots import Cession, slot_of
@@ -129,7 +129,7 @@ class OverlapModel(Model[State]):
         self._judged: dict[tuple[int, int], str | None] = {}
 
     def starts(self) -> list[State]:
-        log = self._add(EMPTY, Term(incarnation="i", features=EXACT_STARTS))
+        log = self._add(EMPTY, Term(incarnation="i", features=LEVEL))
         age_s = 1 if self.setup.expires else None
         return [State(self._add(log, Create(name="ch", retention_age_s=age_s)))]
 

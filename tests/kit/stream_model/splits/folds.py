@@ -7,7 +7,7 @@ from functools import cache
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.core.batch_meta import Body, Create, Term
-from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import Split
 from woodpecker.streaming.core.splits.needs import needs_of
@@ -16,7 +16,7 @@ from woodpecker.streaming.core.write.admission import meta_of
 
 ROOT = "p0"
 VCIDS = (1, 2, 3)
-TERM = Term(incarnation="i", features=SPLITS)
+TERM = Term(incarnation="i", features=LEVEL)
 TICK_LIMIT = 1_000
 
 Cutter = Callable[[Fold, Cession], Fold]

@@ -15,7 +15,6 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.log.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec import records as keys
 from woodpecker.streaming.codec.records import COUNTERS
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.records import BroadcastState, Counters
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import (
@@ -33,13 +32,6 @@ from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
 
 NAMES = ["a", "b", "c"]
-
-
-@pytest.fixture(autouse=True, params=[features.BARRIERS - 1, features.BARRIERS])
-def has_locks(request, monkeypatch) -> bool:
-    """Run at both levels. At the lower one, a broadcast begins only once its resources are free."""
-    monkeypatch.setattr(features, "LEVEL", request.param)
-    return request.param < features.BARRIERS
 
 
 async def running() -> World:
@@ -181,7 +173,7 @@ async def test_a_deleted_target_is_skipped() -> None:
 
 
 @on_virtual_time
-async def test_what_does_not_heal_is_parked_and_a_person_decides(has_locks) -> None:
+async def test_what_does_not_heal_is_parked_and_a_person_decides() -> None:
     world = await running()
     world.nodes["n1"].before = refusing("b", ErrorCode.INVALID)
     info = await world.ask(Broadcast(key="k", targets=NAMES, payload=b"x", resources=["r"]))
@@ -194,7 +186,7 @@ async def test_what_does_not_heal_is_parked_and_a_person_decides(has_locks) -> N
     await world.sleep(5)
     assert not waiting.done(), "those that share a resource would overtake it"
     listed = [b.key for b in (await world.ask(ListBroadcasts())).broadcasts]
-    assert listed == (["k"] if has_locks else ["k", "k3"])
+    assert listed == ["k", "k3"]
     assert "b" not in dict(appended(world))
     again = await world.ask(ResumeBroadcast(key="k"))
     assert again.state == "parked"
@@ -245,7 +237,7 @@ async def test_a_parked_broadcast_may_be_skipped_also_by_the_next_coordinator() 
 
 
 @on_virtual_time
-async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks(has_locks) -> None:
+async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_the_order() -> None:
     world = await running()
     world.nodes["n1"].before = refusing("b", ErrorCode.UNKNOWN)
     first = world.runtime.spawn(
@@ -261,8 +253,7 @@ async def test_the_next_coordinator_finishes_what_was_begun_and_keeps_its_locks(
         world.ask(Broadcast(key="k2", targets=NAMES, payload=b"2", resources=["r"])), "later"
     )
     await world.sleep(5)
-    begun = (1,) if has_locks else (1, 2)
-    assert sorted(appended(world)) == [(name, number) for name in "ac" for number in begun]
+    assert sorted(appended(world)) == [(name, number) for name in "ac" for number in (1, 2)]
     world.nodes["n1"].before = lambda _: None
     info: BroadcastInfo = await later
     assert info.state == "done" and info.id == 2

@@ -18,13 +18,12 @@ from woodpecker.streaming.codec.records import (
     CATALOG,
     CATALOG_HEAD,
     COORDINATOR,
-    FEATURES,
     VCHANNELS,
 )
 from woodpecker.streaming.coordinator.catalog import LIST_AGAIN_MS, ChannelCatalog
 from woodpecker.streaming.core.channels import catalog as rules
 from woodpecker.streaming.core.cluster.election import elected
-from woodpecker.streaming.core.records import Features, Life, VchannelRecord
+from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata import catalog as snapshot
 from woodpecker.streaming.metadata.catalog import existing, listed_channels, stored_channels
 from woodpecker.streaming.metadata.catalog_copy import CatalogCopy, as_channel
@@ -43,9 +42,6 @@ class Store:
         self.records = StreamRecords(self.calm, self.runtime)
         self.faults = Faults(self.runtime, seed)
         self.surprises = []
-
-    async def set_level(self, level):
-        await self.records.change(FEATURES, lambda _: Features(level=level))
 
     async def elect(self, *, opens=True):
         stored = await self.records.change(COORDINATOR, lambda old: elected(old, "c", "c:1"))
@@ -150,31 +146,24 @@ async def test_channels_are_found_in_the_store_while_the_catalog_is_slow_to_load
 
 
 @on_virtual_time
-async def test_below_level_5_late_writes_are_found_and_an_upgrade_starts_the_snapshot():
+async def test_late_writes_of_a_coordinator_without_a_snapshot_are_found():
     store = Store()
-    await store.set_level(4)
-    first = await store.elect()
-    await write(first, "deleted")
+
+    async def write_as_below_level_5(name, state=Life.ACTIVE):
+        record = VchannelRecord(name=name, vcid=1, pchannel="p0", state=state)
+        await store.records.change(VCHANNELS.key(name), lambda _: record)
+
+    await store.elect(opens=False)
+    await write_as_below_level_5("deleted")
     second = await store.elect()
-
-    async def a_minute_later():
-        await asyncio.sleep(1)
-        await second.find(["created"])
-        await store.runtime.sleep_ms(LIST_AGAIN_MS)
-        await second.maintain()
-
-    await write(first, "created")
-    await write(first, "deleted", state=Life.DELETED)
-    assert await second.find(["created"]) == store.surprises != []
-    await a_minute_later()
-    assert list(second.channels) == ["created"]
-    assert not await store.calm.list(CATALOG)
-
-    await store.set_level(5)
-    await a_minute_later()
-    await write(first, "late")
-    await a_minute_later()
-    assert list((await store.elect()).channels) == ["created", "late"]
+    assert list(second.channels) == ["deleted"]
+    await write_as_below_level_5("late")
+    await write_as_below_level_5("deleted", Life.DELETED)
+    await store.runtime.sleep_ms(LIST_AGAIN_MS)
+    await second.maintain()
+    assert list(second.channels) == ["late"]
+    assert sorted(record.name for record in store.surprises) == ["deleted", "late"]
+    assert list((await store.elect()).channels) == ["late"]
     assert ("list", VCHANNELS.prefix) not in store.faults.requests
 
 

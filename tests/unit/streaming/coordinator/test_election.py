@@ -12,7 +12,7 @@ from woodpecker.observability.names import Gauge
 from woodpecker.streaming.codec.records import COORDINATOR, FEATURES
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap, applied
 from woodpecker.streaming.core.cluster.election import abdicated, may_stand_early
-from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.features import LEVEL, OLDEST_SERVED
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello, MapChange, Report
@@ -185,10 +185,11 @@ async def test_a_vanished_record_deposes_and_is_taken_anew() -> None:
     await world.stop()
 
 
+@pytest.mark.parametrize("level", [OLDEST_SERVED - 1, LEVEL + 1])
 @on_virtual_time
-async def test_a_coordinator_that_is_too_old_does_not_lead() -> None:
+async def test_a_coordinator_does_not_lead_at_a_level_that_it_does_not_serve(level) -> None:
     world = World()
-    await world.records.put(FEATURES, Features(level=LEVEL + 1), expect=None)
+    await world.records.put(FEATURES, Features(level=level), expect=None)
     coordinator = await world.coordinator("c1")
     await world.sleep(20)
     assert not coordinator.is_leader

@@ -8,8 +8,8 @@ import pytest
 from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.errors import Unavailable
-from woodpecker.streaming.codec.records import COUNTERS, FEATURES, PCHANNELS, VCHANNELS
-from woodpecker.streaming.core.records import Features, Life
+from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS, VCHANNELS
+from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import (
@@ -25,9 +25,8 @@ from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
 
 
-async def running(*, level: int = 2) -> World:
+async def running() -> World:
     world = World(replace(DEFAULTS, pchannels=3, expected_nodes=1))
-    await world.records.put(FEATURES, Features(level=level), expect=None)
     await world.coordinator()
     await world.node("n1")
     await world.until(world.all_assigned)
@@ -182,19 +181,6 @@ async def test_a_channel_with_the_longest_name_can_be_deleted():
     world = await running()
     await world.ask(CreateChannel(name="n" * 200, request="r"))
     await world.ask(DeleteChannel(name="n" * 200, request="d"))
-    assert await listed(world) == {}
-    await world.stop()
-
-
-@on_virtual_time
-async def test_a_store_of_the_version_before_gets_no_partitions() -> None:
-    world = await running(level=1)
-    for request in (
-        CreateChannel(name="a", request="r", partitions=2),
-        CreateChannel(name="_a", request="r"),
-    ):
-        with pytest.raises(Refused, match="cluster upgrade"):
-            await world.ask(request)
     assert await listed(world) == {}
     await world.stop()
 

@@ -75,11 +75,10 @@ def test_the_slowest_holding_queue_of_a_channel_holds_it():
     assert held(1).held_offset == NOT_HELD
 
 
-@pytest.mark.parametrize(("level", "index"), [(4, 0), (5, 2), (9, 2)])
-def test_a_subscription_holds_its_whole_batch_until_starts_are_exact(level, index):
-    fold = a_fold([10], level=level)
+def test_a_subscription_holds_its_batch_from_its_index_on():
+    fold = a_fold([10])
     held = expiry.with_holds(fold, 0, Expiry(), subscribed=Position(12, 2))
-    assert held == Expiry(held_seq=12, held_index=index)
+    assert held == Expiry(held_seq=12, held_index=2)
 
 
 @pytest.mark.parametrize(
@@ -263,11 +262,7 @@ def test_a_slice_is_purged_only_if_a_record_names_a_start_within_it():
     assert state() == (None, False)
     trim(fold, seq=11, offset=1)
     assert state() == (None, True)
-    fold.features = 5
-    assert state() == (None, True)
-    fold.features = 4
-    assert state() == (None, False)
-    fold.features, fold.starts[0] = 9, (11, 0)
+    fold.starts[0] = 11, 0
     assert state() == (first, False)
     trim(fold, seq=20, offset=100)
     assert state() == (None, False)

@@ -1,6 +1,8 @@
 """Which slices are merged and joined. A block has 100 bytes here, and a full slice 100,000."""
 
+from contextlib import nullcontext
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -29,6 +31,11 @@ HALF = [50_000]
 PATIENT = 8
 # These are small on average, but no eight that follow each other can be merged.
 UNMERGEABLE = ([1] * 7 + [100]) * 8
+
+
+def without_joins():
+    """Plan as for a channel whose slices are only merged."""
+    return patch.object(joining, "is_joined", return_value=False)
 
 
 def planned(fold, vcid=0, *, by=joining.runs_of, settings=SMALL, damaged=(), **options):
@@ -60,15 +67,17 @@ def planned(fold, vcid=0, *, by=joining.runs_of, settings=SMALL, damaged=(), **o
     ],
 )
 def test_similar_slices_are_merged_up_to_what_is_built_in_memory(sizes, plan):
-    fold = a_fold(sizes, level=8)
-    assert planned(fold) == planned(fold, by=joining.merges_of) == plan
+    fold = a_fold(sizes)
+    with without_joins():
+        assert planned(fold) == planned(fold, by=joining.merges_of) == plan
 
 
 def test_a_merge_spans_at_most_an_eighth_of_the_retention():
-    assert planned(a_fold([10] * 11, level=8, age_s=80)) == "merge 10, waiting 1"
     assert planned(a_fold([10] * 11, age_s=79)) == "merge 9, waiting 2"
-    sized = a_fold([100] * 11, level=8, policy=Policy(retention_bytes=8000))
-    assert planned(sized) == "merge 10, waiting 1"
+    with without_joins():
+        assert planned(a_fold([10] * 11, age_s=80)) == "merge 10, waiting 1"
+        sized = a_fold([100] * 11, policy=Policy(retention_bytes=8000))
+        assert planned(sized) == "merge 10, waiting 1"
 
 
 @pytest.mark.parametrize("by", [joining.runs_of, joining.merges_of])
@@ -80,11 +89,12 @@ def test_a_merge_does_not_mix_compacted_messages_with_others(by):
     assert planned(fold, by=by, first=12) == "merge 8"
 
 
-@pytest.mark.parametrize("level", [8, 9])
+@pytest.mark.parametrize("rule", [nullcontext, without_joins])
 @pytest.mark.parametrize("by", [joining.runs_of, joining.merges_of])
-def test_merges_go_on_around_a_damaged_slice(by, level):
-    fold = a_fold([10] * 18, level=level)
-    assert planned(fold, by=by, damaged={8}) == "merge 8, waiting 1, merge 9"
+def test_merges_go_on_around_a_damaged_slice(by, rule):
+    fold = a_fold([10] * 18)
+    with rule():
+        assert planned(fold, by=by, damaged={8}) == "merge 8, waiting 1, merge 9"
 
 
 @pytest.mark.parametrize(
@@ -249,13 +259,14 @@ def test_a_long_row_of_small_slices_is_planned_to_its_end():
     damaged=st.sets(st.integers(0, 60), max_size=3),
     age_s=st.sampled_from([None, 100, 400]),
     vcid=st.integers(0, 3),
-    level=st.sampled_from([8, 9]),
+    has_joins=st.booleans(),
     by=st.sampled_from([joining.runs_of, joining.merges_of]),
 )
-def test_any_plan_keeps_the_order_and_the_limits(rows, damaged, age_s, vcid, level, by):
+def test_any_plan_keeps_the_order_and_the_limits(rows, damaged, age_s, vcid, has_joins, by):
     sizes = [size for size, count in rows for _ in range(count)]
-    fold = a_fold(sizes, channels=4, level=level, age_s=age_s)
-    runs = list(by(fold, vcid, SMALL, is_damaged=lambda one: one.at in damaged))
+    fold = a_fold(sizes, channels=4, age_s=age_s)
+    with nullcontext() if has_joins else without_joins():
+        runs = list(by(fold, vcid, SMALL, is_damaged=lambda one: one.at in damaged))
     described(runs, fold.archives[vcid].slices)
     limits = {Fate.MERGE: SMALL.archive_built_bytes, Fate.JOIN: SMALL.archive_slice_bytes}
     for fate, slices in (run for run in runs if run.fate in limits):
@@ -263,14 +274,13 @@ def test_any_plan_keeps_the_order_and_the_limits(rows, damaged, age_s, vcid, lev
         assert sum(one.size_bytes for one in slices) <= limits[fate]
         assert age_s is None or 8 * len(slices) <= age_s
         assert damaged.isdisjoint(one.at for one in slices)
-        assert fate is Fate.MERGE or level == 9
+        assert fate is Fate.MERGE or has_joins
 
 
 @pytest.mark.parametrize(
     ("options", "is_joined"),
     [
         ({}, True),
-        ({"level": 8}, False),
         ({"policy": Policy(compact=True)}, False),
         ({"policy": Policy(retention_bytes=8 * 200)}, False),
         ({"policy": Policy(retention_bytes=8 * 201)}, True),
@@ -360,10 +370,11 @@ def test_a_slow_channel_is_joined_early_for_a_storage_class(vcid, sizes, days, p
     ("staying", "expiring", "is_long_lived"), [(51, 50, True), (50, 50, False), (50, 99, False)]
 )
 def test_an_object_is_long_lived_if_most_of_its_bytes_stay(staying, expiring, is_long_lived):
-    fold = a_fold([], channels=2, level=8)
+    fold = a_fold([], channels=2)
     fold.vchannels.set_retention(1, DAY_S)
     slices = list(enumerate(slices_of([staying * MB, expiring * MB])))
-    assert joining.is_long_lived(fold, slices, DEFAULTS) is is_long_lived
+    with without_joins():
+        assert joining.is_long_lived(fold, slices, DEFAULTS) is is_long_lived
 
 
 @pytest.mark.parametrize(

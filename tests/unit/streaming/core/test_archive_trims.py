@@ -11,7 +11,6 @@ from woodpecker.streaming.core.archive import freeing, retention, rules, search
 from woodpecker.streaming.core.archive.freeing import Plan, Waiting
 from woodpecker.streaming.core.archive.records import Extension, Policy
 from woodpecker.streaming.core.archive.search import Wanted
-from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 
 # Two closed segments with 100 and 200 bytes, and an open one with 10 bytes for each entry.
@@ -34,9 +33,9 @@ def record_of(*refs):
 FRESH = record_of(ref(90), ref(80))
 
 
-def plan(record=FRESH, log=LOG, *, is_archived=True, has_reserve=True, **waiting):
+def plan(record=FRESH, log=LOG, *, is_archived=True, **waiting):
     waiting = Waiting(**{"unneeded": 40, "news_end": 99} | waiting)
-    return freeing.plan(log, record, waiting, is_archived=is_archived, has_reserve=has_reserve)
+    return freeing.plan(log, record, waiting, is_archived=is_archived)
 
 
 @pytest.mark.parametrize(
@@ -101,7 +100,6 @@ def test_a_trim_is_made_only_if_it_frees_something():
         ([ref(90), ref(39)], {}, True),
         ([ref(90), ref(40)], {}, False),
         ([ref(90, copied=39), ref(80, copied=39)], {}, True),
-        ([ref(90, copied=39), ref(80, copied=39)], {"has_reserve": False}, False),
         ([ref(90, copied=0), ref(80, copied=0)], {"is_archived": False}, False),
     ],
 )
@@ -116,7 +114,6 @@ def test_a_checkpoint_is_asked_for_if_the_present_ones_are_in_the_way(
     [
         (ref(80), 40, {}, True),
         (ref(80), 80, {}, False),
-        (ref(80), 40, {"has_reserve": False}, False),
         (ref(80, copied=0), 40, {"is_archived": False}, True),
         (ref(80, copied=0), 80, {"is_archived": False}, False),
         (ref(80, copied=0), 80, {}, True),
@@ -152,11 +149,6 @@ def test_the_floor_of_a_log_is_the_lowest_start_of_its_channels():
     trim(fold, seq=12)
     assert retention.start_floor(fold) == 12
     trim(fold, seq=18)
-    assert retention.start_floor(fold) == 15
-    # Older levels do not forget the ``low`` of a channel that has become empty.
-    fold.features, fold.offsets[1] = 4, Offsets(next=100, start=100)
-    assert retention.start_floor(fold) == 18
-    fold.features = 5
     assert retention.start_floor(fold) == 15
     fold.vchannels.clear()
     assert retention.start_floor(fold) == fold.next_seq
@@ -231,9 +223,9 @@ def test_the_only_channel_of_a_log_is_archived_only_if_it_needs_slices(change, i
     assert not rules.is_archived(fold)
 
 
-@pytest.mark.parametrize(("level", "seq", "may_have"), [(9, 0, False), (9, 7, True), (8, 7, False)])
-def test_a_trim_may_have_left_objects_that_were_never_recorded(level, seq, may_have):
-    fold = a_fold([], level=level)
+@pytest.mark.parametrize(("seq", "may_have"), [(0, False), (7, True)])
+def test_a_trim_may_have_left_objects_that_were_never_recorded(seq, may_have):
+    fold = a_fold([])
     assert rules.may_have_objects(fold)
     fold.archives.clear()
     trim(fold, seq=seq)

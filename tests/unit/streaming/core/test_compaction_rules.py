@@ -85,11 +85,6 @@ def test_a_message_is_superseded_only_by_a_later_one():
     assert [compaction.is_superseded(5, newest) for newest in (-1, 4, 5, 6)] == [False] * 3 + [True]
 
 
-def test_a_piece_of_a_slice_remembers_what_protects_its_tombstones():
-    whole = replace(A, tombstones_us=7, has_unreadable=True)
-    assert B.with_notes_of(whole) == replace(B, tombstones_us=7, has_unreadable=True)
-
-
 @pytest.mark.parametrize(
     ("size_bytes", "pieces"),
     [(10, 1), (1500, 1), (1501, 2), (2000, 2), (2001, 3), (10**7, MOST_SLICES)],

@@ -64,18 +64,15 @@ def test_equal_partitions_merge_the_same_small_slices_whatever_their_goals():
 
 def test_old_slices_are_joined_unless_they_expire_soon_or_are_cold():
     sizes = [16 * MB] * 40
-    assert joins(a_fold(sizes, level=8)) == []
     assert joins(a_fold(sizes, age_s=7 * 86_400), now_us=DAY_US) == [32]
     assert joins(a_fold(sizes, age_s=7 * 86_400), now_us=5 * DAY_US) == []
     assert joins(a_fold(sizes), cold_storages={0}) == []
     assert joins(a_fold(sizes, token=joining.JOINS_BIT), cold_storages={0}) == [32]
 
 
-@pytest.mark.parametrize(
-    ("level", "mb", "is_cold"), [(8, 16, True), (9, 16, False), (9, 500, True)]
-)
-def test_what_will_be_joined_gets_no_storage_class(level, mb, is_cold):
-    fold = a_fold([mb * MB], level=level)
+@pytest.mark.parametrize(("mb", "is_cold"), [(16, False), (500, True)])
+def test_what_will_be_joined_gets_no_storage_class(mb, is_cold):
+    fold = a_fold([mb * MB])
     assert joining.is_long_lived(fold, [(0, *fold.archives[0].slices)], DEFAULTS) == is_cold
 
 

@@ -20,7 +20,7 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_chec
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.batch_meta import Close, Grant, StreamColumn
-from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import SHARED_TABLES, Fold
 from woodpecker.streaming.core.splits import layout as splits
 from woodpecker.streaming.core.splits.cutting import child_fold, split_refusal
@@ -151,7 +151,7 @@ def test_the_indexes_of_a_parent_forget_what_it_has_ceded() -> None:
 @settings(max_examples=40, deadline=None)
 @given(story=acts)
 def test_ceding_before_the_record_gives_the_same_fold_as_replaying_it(story: list[Act]) -> None:
-    log = played([*story, ("take over", 0, 0)], features=SPLITS)
+    log = played([*story, ("take over", 0, 0)], features=LEVEL)
     log.control(Close())
     replayed = log.fold
     log.fold, child = cut(replayed, cession(2))
@@ -164,7 +164,7 @@ def test_ceding_before_the_record_gives_the_same_fold_as_replaying_it(story: lis
 
 
 def test_a_session_moves_with_its_channel_and_is_copied_if_it_names_none() -> None:
-    log, first, second = Pchannel(features=SPLITS), in_channel("n", 1), in_channel("n", 2)
+    log, first, second = Pchannel(features=LEVEL), in_channel("n", 1), in_channel("n", 2)
     for producer in (first, "n", second):
         log.control(Grant(producer=producer))
     parent, child = cut(log.fold, cession(2))
@@ -183,8 +183,7 @@ def test_an_upgraded_log_is_not_split_before_it_has_migrated() -> None:
     log = Pchannel()
     log.create(1)
     log.send(log.asked())
-    assert "cluster upgrade" in str(split_refusal(log.fold))
-    log.features = SPLITS
+    log.features = LEVEL
     log.take_over()
     assert "fewer than two" in str(split_refusal(log.fold))
     log.create(2)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import Any
+from unittest.mock import patch
 
 from tests.kit.faulty import (
     Faults,
@@ -25,9 +26,12 @@ from woodpecker.log.segments.object.store import ObjectSegments
 from woodpecker.log.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.streaming import frames, requests
+from woodpecker.streaming.codec.cursors import encode_cursor
 from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
+from woodpecker.streaming.core.features import OLDEST_SERVED
 from woodpecker.streaming.core.records import Assignment, Features, Owner, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
@@ -37,9 +41,11 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
+from woodpecker.streaming.metadata.features import write_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
+from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
@@ -219,6 +225,17 @@ class Cluster:
             )
         )  # fmt: skip
 
+    async def upgrade(self, member: Member) -> PchannelLeader:
+        """Stop the leader, raise the store as a starting member does, and open the log again."""
+        await self.release(member)
+        await write_level(self.admin, OLDEST_SERVED)
+        return await self.assign(member)
+
+    async def store_cursor(self, name: str, state: CursorRecord, vcid: int = VCID) -> None:
+        """Store a subscription as the releases below feature level 5 did."""
+        cursor = await self.log.cursor(f"{vcid}.{name}")
+        await cursor.commit(state.low, data=encode_cursor(state))
+
     async def create(self, member: Member, vcid: int = VCID, **options: Any) -> Position:
         written = await member.endpoint.call(
             requests.AppendControl(
@@ -238,17 +255,49 @@ class Cluster:
         return [n for m in self.members.values() for n in m.site.runtime.running()]
 
 
+@contextmanager
+def _leading_at_old_levels() -> Iterator[None]:
+    finish_migration = Subscriptions.finish_migration
+
+    async def once_upgraded(subscriptions: Subscriptions) -> None:
+        if subscriptions._fold.features >= OLDEST_SERVED:
+            await finish_migration(subscriptions)
+
+    with (
+        patch("woodpecker.streaming.node.owner.level_problem", return_value=""),
+        patch.object(Subscriptions, "finish_migration", once_upgraded),
+    ):
+        yield
+
+
+@asynccontextmanager
+async def one_channel(
+    vcid: int, age_s: int, **settings: Any
+) -> AsyncIterator[tuple[Cluster, Member]]:
+    """Like ``one_node``, but the only channel has a retention. Such a log has no archive."""
+    async with a_cluster(**settings) as cluster:
+        member = await cluster.node("n1")
+        await cluster.assign(member)
+        await cluster.create(member, vcid, retention_age_s=age_s)
+        yield cluster, member
+
+
 @asynccontextmanager
 async def a_cluster(
     seed: int = 0, *, level: int | None = None, **settings: Any
 ) -> AsyncIterator[Cluster]:
-    """At the end nothing may be left that runs. ``level`` is the feature level, if not the newest."""
+    """At the end nothing may be left that runs.
+
+    With an old ``level``, the first leader stands in for an older release. Use it only to store a
+    history in the formats of that level, and then call ``Cluster.upgrade``.
+    """
     cluster = Cluster(seed, **settings)
     await cluster.start()
     if level is not None:
         await cluster.admin.change(FEATURES, lambda _: Features(level=level))
     try:
-        yield cluster
+        with nullcontext() if level is None else _leading_at_old_levels():
+            yield cluster
     finally:
         await cluster.stop()
     left = [

@@ -539,11 +539,10 @@ async def test_no_round_takes_the_room_that_records_need():
         assert await archived(member) == [(0, b"a")]
 
 
-@pytest.mark.parametrize("level", [4, None])
 @pytest.mark.parametrize("is_copied", [False, True])
 @on_virtual_time
-async def test_a_new_leader_keeps_the_expired_messages_of_a_subscription(level, is_copied):
-    async with shared_log(level=level, archive_min_age_ms=3000) as (cluster, member, producing):
+async def test_a_new_leader_keeps_the_expired_messages_of_a_subscription(is_copied):
+    async with shared_log(archive_min_age_ms=3000) as (cluster, member, producing):
         await subscribe(member)
         await producing.put(b"held")
         if is_copied:

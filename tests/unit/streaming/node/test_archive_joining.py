@@ -18,12 +18,10 @@ from tests.unit.streaming.node.test_archive_rounds import (
 from woodpecker.errors import NotWritten, OutcomeUnknown
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.rules.disk_space import Copy
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core import features
+from woodpecker.streaming.core.archive import joining
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import ExactCut, Keep
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import store
 from woodpecker.streaming.node.archive.merge_planner import Job, MergePlanner
 from woodpecker.streaming.node.archive.merging import Merger
@@ -31,6 +29,7 @@ from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
 
+IS_JOINED = joining.is_joined
 SMALL = {
     "archive_slice_bytes": 6000,
     "archive_unjoined_slices": 0,
@@ -68,8 +67,16 @@ async def check(cluster, member):
     assert await archived(member) == [(at, message(at)) for at in range(48)]
 
 
-async def upgrade(cluster):
-    await cluster.admin.change(FEATURES, lambda _: Features(level=features.JOINS))
+def forbid_joins(monkeypatch):
+    """Have slices stored as they were below feature level 9, until ``upgrade``."""
+    monkeypatch.setattr(joining, "is_joined", lambda *_: False)
+
+
+async def upgrade(cluster, monkeypatch):
+    member = cluster.members["n1"]
+    await cluster.release(member)
+    monkeypatch.setattr(joining, "is_joined", IS_JOINED)
+    await cluster.assign(member)
     await asyncio.sleep(10)
 
 
@@ -124,7 +131,7 @@ async def test_merges_share_their_reads_even_if_only_some_become_settled():
 @pytest.mark.parametrize("at", [10, 300], ids=["index", "block"])
 @on_virtual_time
 async def test_an_upgraded_store_is_joined_around_a_damaged_slice(monkeypatch, object_bytes, at):
-    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
+    forbid_joins(monkeypatch)
     settings = SMALL | {"archive_object_bytes": object_bytes}
     async with shared_log(**settings) as (cluster, member, producing):
         await fill(member, producing)
@@ -135,7 +142,7 @@ async def test_an_upgraded_store_is_joined_around_a_damaged_slice(monkeypatch, o
         data[damaged.at + at] ^= 1
         await objects.delete(name)
         await objects.put(name, data)
-        await upgrade(cluster)
+        await upgrade(cluster, monkeypatch)
         before, middle, *after = slices_of(member)
         assert (before.messages, middle) == (12, damaged)
         assert max(one.messages for one in after) == 18
@@ -201,10 +208,11 @@ async def test_the_rest_of_a_trimmed_slice_gets_no_storage_class(monkeypatch):
         assert classes == [False]
 
 
-@pytest.mark.parametrize(("level", "start"), [(9, 1), (9, 6), (9, 17), (8, 4)])
+@pytest.mark.parametrize(("has_joins", "start"), [(True, 1), (True, 6), (True, 17), (False, 4)])
 @on_virtual_time
-async def test_trimmed_messages_leave_the_store_within_the_dead_age(monkeypatch, level, start):
-    monkeypatch.setattr(features, "LEVEL", level)
+async def test_trimmed_messages_leave_the_store_within_the_dead_age(monkeypatch, has_joins, start):
+    if not has_joins:
+        forbid_joins(monkeypatch)
     async with shared_log(**SMALL, archive_dead_age_ms=60_000) as (cluster, member, producing):
         await fill(member, producing)
         await cut_at(member, start)
@@ -243,7 +251,7 @@ async def test_a_start_that_follows_the_retention_age_causes_no_rewrite():
 
 @on_virtual_time
 async def test_a_trim_past_damage_is_purged_although_joins_keep_meeting_it(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
+    forbid_joins(monkeypatch)
     settings = SMALL | {"archive_built_bytes": 1400, "archive_dead_age_ms": 30_000}
     async with shared_log(**settings) as (cluster, member, producing):
         await fill(member, producing)
@@ -254,7 +262,7 @@ async def test_a_trim_past_damage_is_purged_although_joins_keep_meeting_it(monke
         data = bytes(await objects.get(name))
         await objects.delete(name)
         await objects.put(name, data.replace(b"<1>", b"<?>"))
-        await upgrade(cluster)
+        await upgrade(cluster, monkeypatch)
         assert member.leader.archive.damaged.count() == 1
         await cut_at(member, 1, entries)
         await asyncio.sleep(10)

@@ -23,6 +23,7 @@ from tests.unit.streaming.node.test_archive_joining import (
     check,
     cut_at,
     fill,
+    forbid_joins,
     is_joined,
     message,
     slices_of,
@@ -36,7 +37,6 @@ from woodpecker.errors import NotWritten, Unavailable
 from woodpecker.log.objects import LogObjects
 from woodpecker.log.rules.staleness import StaleMetadata, closed_error
 from woodpecker.streaming.codec.slices import decode_index
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive import slowing
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.node.archive import joining, merge_planner, merging
@@ -257,7 +257,7 @@ async def test_old_slices_are_joined_in_the_end_although_the_first_attempts_fail
         raise Abandoned
 
     run = Join.run
-    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
+    forbid_joins(monkeypatch)
     async with shared_log(**SMALL) as (cluster, member, producing):
         await fill(member, producing)
         disk = await put_on_disk(member, 1 << 30)
@@ -265,7 +265,7 @@ async def test_old_slices_are_joined_in_the_end_although_the_first_attempts_fail
             disk.others_bytes = disk.total_bytes - (1 << 20) - 5000
         else:
             monkeypatch.setattr(Join, "run", fail_once)
-        await upgrade(cluster)
+        await upgrade(cluster, monkeypatch)
         assert (len(slices_of(member)) == 16) == (fault == "no room")
         disk.others_bytes = 0
         await until(lambda: len(slices_of(member)) == 6)

@@ -11,13 +11,11 @@ from tests.unit.streaming.node.kit import VCID, a_cluster, consume, one_node, pr
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec import slices
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive.expiry import stored_bytes
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import store
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.scan import LogScan
@@ -349,9 +347,8 @@ async def test_a_new_leader_continues_where_the_archive_ends():
 
 @pytest.mark.parametrize("small", [{}, {"archive_object_bytes": 1}])
 @on_virtual_time
-async def test_an_idle_log_follows_the_level_and_numbers_its_history(small):
-    async with a_cluster(**QUICK | small) as cluster:
-        await cluster.admin.change(FEATURES, lambda _: Features(level=1))
+async def test_an_idle_log_of_the_first_release_numbers_its_history(small):
+    async with a_cluster(level=1, **QUICK | small) as cluster:
         member = await cluster.node("n1")
         await cluster.assign(member)
         await cluster.create(member)
@@ -360,9 +357,8 @@ async def test_an_idle_log_follows_the_level_and_numbers_its_history(small):
         await producing.put(b"c")
         await cluster.create(member, OTHER)
         await producing.put(b"other", vcid=OTHER)
-        await cluster.admin.change(FEATURES, lambda _: Features(level=3))
+        await cluster.upgrade(member)
         fold = member.leader.sequencer.fold
-        await until(lambda: fold.features == 3)
         await copied(member)
         end = fold.offsets[VCID].next
         assert await archived(member) == [(end - 3, b"a"), (end - 2, b"b"), (end - 1, b"c")]

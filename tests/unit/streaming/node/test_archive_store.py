@@ -24,7 +24,6 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, shared_
 
 from woodpecker.errors import Corrupt, NotFound, NotWritten
 from woodpecker.log.objects import LogObjects
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.joining import JOINS_BIT
 from woodpecker.streaming.core.archive.records import Extension, Policy, Replacement
 from woodpecker.streaming.core.archive.rules import name_of
@@ -133,17 +132,16 @@ async def test_changes_that_the_archive_has_overtaken_are_not_recorded():
         assert slices_of(member) == (second,)
 
 
-@pytest.mark.parametrize("level", [features.JOINS - 1, features.JOINS])
 @on_virtual_time
-async def test_tokens_differ_and_tell_whether_the_log_had_joins(level):
-    async with shared_log(level=level) as (_, member, _):
+async def test_tokens_differ_and_tell_that_the_log_has_joins():
+    async with shared_log() as (_, member, _):
         archive, tokens = member.leader.archive, set()
         for _ in range(50):
             with archive.new_object() as new:
                 assert archive.pending == {new.token}
                 tokens.add(new.token)
         assert (len(tokens), archive.pending) == (50, set())
-        assert {token // JOINS_BIT for token in tokens} == {int(level >= features.JOINS)}
+        assert {token // JOINS_BIT for token in tokens} == {1}
 
 
 async def build_object(member, new, parts):
@@ -266,10 +264,9 @@ async def test_room_is_spare_only_if_it_leaves_the_headroom_alone():
         assert not await member.leader.archive.has_spare_room(1000)
 
 
-@pytest.mark.parametrize("level", [features.EXACT_STARTS - 1, features.EXACT_STARTS])
 @on_virtual_time
-async def test_a_slice_says_where_its_last_message_ends_from_the_level_that_allows_it(level):
-    async with shared_log(level=level) as (_, member, producing):
+async def test_a_slice_says_where_its_last_message_ends():
+    async with shared_log() as (_, member, producing):
         await producing.put(b"a", b"b", txn_number=0, begin=True, commit=True)
         await copied(member)
-        assert slices_of(member)[0].end_index == (2 if level == features.EXACT_STARTS else 0)
+        assert slices_of(member)[0].end_index == 2

@@ -239,10 +239,9 @@ async def test_a_message_without_a_key_replaces_no_other(send):
         assert topic.archive.clean_offset == len(sent)
 
 
-@pytest.mark.parametrize("level", [4, None])
 @on_virtual_time
-async def test_a_new_leader_keeps_the_tombstones_that_a_sink_still_needs(level):
-    async with a_topic(level=level) as topic:
+async def test_a_new_leader_keeps_the_tombstones_that_a_sink_still_needs():
+    async with a_topic() as topic:
         await subscribe(topic, "iceberg:shop.users:1")
         await topic.native((b"a", b"0"), (b"a", None), (b"b", b"2"))
         await topic.change_leader()

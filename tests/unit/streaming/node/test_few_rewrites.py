@@ -7,11 +7,13 @@ from dataclasses import replace
 
 import pytest
 from tests.kit.sim.stores import run_on_stores
+from tests.unit.streaming.node.kit import produce
 from tests.unit.streaming.node.test_archive_joining import (
     SMALL,
     check,
     cut_at,
     fill,
+    forbid_joins,
     is_joined,
     slices_of,
     upgrade,
@@ -20,7 +22,6 @@ from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, shared_
 
 from woodpecker.log.rules.ids import Kind
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.archive.merging import apart_by_size
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
@@ -43,7 +44,7 @@ async def test_only_the_oldest_slices_beyond_the_bound_are_joined(bound, joins):
 
 @on_virtual_time
 async def test_a_backlog_is_given_up_once_a_trim_has_made_it_needless(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
+    forbid_joins(monkeypatch)
     async with shared_log(**SMALL | {"archive_unjoined_slices": 16}) as (
         cluster,
         member,
@@ -51,12 +52,12 @@ async def test_a_backlog_is_given_up_once_a_trim_has_made_it_needless(monkeypatc
     ):
         await fill(member, producing)
         async with member.leader.context.archive_budget.joining_old:
-            await upgrade(cluster)
+            await upgrade(cluster, monkeypatch)
             assert member.leader.archive.figures.old_slices == 6
             await cut_at(member, 3)
         await asyncio.sleep(5)
         assert (len(slices_of(member)), member.leader.archive.figures.old_slices) == (15, 0)
-        await fill(member, producing, 1)
+        await fill(member, await produce(cluster, member, "b"), 1)
         assert is_joined(member)
 
 

@@ -15,12 +15,12 @@ from woodpecker.log.segments.object.store import NOTHING
 from woodpecker.log.upkeep.retention import drop_trimmed
 from woodpecker.log.upkeep.sealing import seal_log
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES
+from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.records import ArchiveObject
 from woodpecker.streaming.core.batch_meta import Delete, Keep
-from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.testing.virtual import on_virtual_time
 
 OTHER = 8
@@ -114,16 +114,15 @@ async def test_nothing_is_trimmed_or_deleted_for_a_record_that_is_not_sealed():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("level", [4, 5])
 @on_virtual_time
-async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch, level):
+async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch):
     async def is_gone(self, ref, *, token):
         raise Unavailable("the buffer disk is gone")
 
     async def nothing(self, ref, *, token):
         return NOTHING
 
-    async with shared_log("file", level=level) as (cluster, member, producing):
+    async with shared_log("file") as (cluster, member, producing):
         await producing.put(b"old")
         ask = {"pchannel": P, "vcid": VCID, "cursor": "s"}
         start = Start(form=StartForm.LATEST)
@@ -150,19 +149,16 @@ async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch, level):
         assert await read(cluster, new, 2) == [b"old", b"new"]
         assert await objects_of(cluster) == named_by(new)
         state = await new.endpoint.call(requests.OpenCursor(**ask, start=start, attach=False))
-        # A cursor is rewound, and a commit in the log is lost with the messages that it covers.
-        assert state.done == (Position(end) if level == 4 else opened.done)
+        # A commit in the log is lost with the messages that it covers.
+        assert state.done == opened.done
 
 
 @on_virtual_time
 async def test_migrated_cursors_are_kept_until_their_copy_is_sealed():
-    async with shared_log("file", level=4) as (cluster, member, producing):
-        start = Start(form=StartForm.LATEST)
-        await member.endpoint.call(
-            requests.OpenCursor(pchannel=P, vcid=VCID, cursor="s", start=start)
-        )
-        await cluster.admin.change(FEATURES, lambda _: Features(level=5))
-        await producing.put(b"a")
+    async with shared_log("file", level=4) as (cluster, member, _):
+        await cluster.store_cursor("s", CursorRecord(done=member.leader.position))
+        await cluster.upgrade(member)
+        await (await produce(cluster, member, "b")).put(b"a")
         await asyncio.sleep(3 * SETTLE_S)
         assert list(member.leader.sequencer.fold.subscriptions) == [(VCID, "s")]
         assert len(await cluster.log.cursors()) == 1
@@ -224,12 +220,11 @@ async def test_a_plain_cursor_still_holds_the_log():
         assert await cluster.log.earliest() > first.seq
 
 
-@pytest.mark.parametrize(("level", "record"), [(2, Delete()), (3, Keep(retention_age_s=5))])
 @on_virtual_time
-async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped(level, record):
-    async with one_node(level=level, **QUICK) as (cluster, member):
+async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped():
+    async with one_node(**QUICK) as (cluster, member):
         last = await (await produce(cluster, member)).put(b"x")
-        member.leader.sequencer.write_entry(record, vcid=VCID)
+        member.leader.sequencer.write_entry(Keep(retention_age_s=5), vcid=VCID)
         await keep_sealing(cluster, 150)
         assert (await cluster.log.describe()).segments[0].base_seq > last.seq
 
@@ -247,7 +242,7 @@ async def test_old_history_is_trimmed_while_it_is_copied_and_keeps_its_offsets(l
             last = await producing.put(b"other", vcid=OTHER)
             member.leader.writer.roll()
         member.site.on_objects.max_delay_ms = 200
-        await cluster.admin.change(FEATURES, lambda _: Features(level=3))
+        await cluster.upgrade(member)
         await until(lambda: member.leader.earliest > 0, within_s=600)
         assert member.leader.earliest < last.seq
         new = await cluster.node("n2")

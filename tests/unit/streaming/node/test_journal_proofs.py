@@ -18,9 +18,6 @@ from woodpecker.log.rules.ids import Kind, State
 from woodpecker.log.segments.quorum.recovery import NOTHING
 from woodpecker.log.segments.quorum.store import QuorumSegments
 from woodpecker.log.upkeep.deletion import delete_log
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.features import JOURNAL_PROOFS
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.requests import GetReadPoint
 from woodpecker.testing.virtual import on_virtual_time
@@ -52,11 +49,10 @@ class ClusterWithJournals(Cluster):
 
 
 @asynccontextmanager
-async def a_leader(level: int = JOURNAL_PROOFS):
+async def a_leader():
     async with a_fleet(*JOURNALS) as fleet:
         cluster = ClusterWithJournals(fleet)
         await cluster.start()
-        await cluster.admin.change(FEATURES, lambda _: Features(level=level))
         try:
             member = await cluster.node("n1")
             await cluster.assign(member)
@@ -140,12 +136,6 @@ async def test_only_the_first_read_after_a_long_pause_waits_for_the_manifest() -
     async with a_leader() as (cluster, member):
         await cluster.fleet.settle(rules.LEASE_MS)
         assert [await trips(member), await trips(member)] == [1, 0]
-
-
-@on_virtual_time
-async def test_the_manifest_decides_while_members_may_be_older() -> None:
-    async with a_leader(JOURNAL_PROOFS - 1) as (_, member):
-        assert await trips(member) == 1
 
 
 @on_virtual_time

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -23,11 +22,10 @@ from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.batches import Connection, NewBatch
 from woodpecker.kafka.wire.errors import Error, KafkaRefusal
 from woodpecker.streaming.codec.kafka_records import Record, pack, unpack
-from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.read import marks
-from woodpecker.streaming.core.records import Features, Life, VchannelRecord
+from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.values import Start, StartForm, Where
-from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node.upkeep import offset_index as index
 from woodpecker.streaming.requests import AppendControl
 from woodpecker.streaming.unpacking import spread, unpacked
@@ -236,8 +234,7 @@ async def test_messages_from_before_the_level_rose_count_down_from_there(
     monkeypatch: pytest.MonkeyPatch,
 ):
     monkeypatch.setattr(marks, "APART_BYTES", 500)
-    async with a_cluster() as cluster:
-        await cluster.admin.change(FEATURES, lambda _: Features(level=1))
+    async with a_cluster(level=1) as cluster:
         member = await cluster.node("n1")
         await cluster.assign(member)
         for vcid in (VCID, VCID + 1):
@@ -250,11 +247,7 @@ async def test_messages_from_before_the_level_rose_count_down_from_there(
         await producing.send(b"31", txn_number=0, commit=True)
         for _ in range(62):
             await producing.ack()
-        with pytest.raises(KafkaRefusal) as caught:
-            await opened(cluster, member)
-        assert caught.value.reason is Error.LEADER_NOT_AVAILABLE
-        await raise_level(cluster.admin)
-        await cluster.runtime.sleep_ms(1_500)
+        await cluster.upgrade(member)
         partition = await opened(cluster, member)
         last = partition.end
         assert last >= 32, "never less than there are messages"
@@ -314,21 +307,8 @@ async def test_who_waits_for_a_deleted_partition_hears_of_it():
 
 
 @on_virtual_time
-async def test_no_offset_is_told_before_the_record_that_begins_the_counting_is_durable():
-    async with a_cluster() as cluster:
-        await cluster.admin.change(FEATURES, lambda _: Features(level=1))
-        member = await cluster.node("n1")
-        await cluster.assign(member)
-        await cluster.create(member, VCID)
-        leader = member.node.leader_of(P)
-        await raise_level(cluster.admin)
-        leader.sequencer.pause(60_000)
-        following = asyncio.ensure_future(leader.follow_level(at_once=True))
-        await cluster.runtime.sleep_ms(100)
-        assert leader.sequenced.counts_offsets
-        opening = asyncio.ensure_future(opened(cluster, member))
-        await cluster.runtime.sleep_ms(1_000)
-        assert not opening.done()
-        leader.sequencer.resume()
-        await following
-        assert (await opening).end == leader.durable.end_offset(VCID)
+async def test_a_leader_serves_only_once_the_record_that_begins_the_counting_is_durable():
+    async with one_node(level=1) as (cluster, member):
+        leader = await cluster.upgrade(member)
+        assert 0 < leader.durable.counted_from < leader.sequencer.acked
+        assert (await opened(cluster, member)).end == leader.durable.end_offset(VCID)

@@ -17,6 +17,7 @@ from tests.unit.streaming.node.kit import (
     a_cluster,
     consume,
     is_class,
+    one_channel,
     one_node,
     produce,
     until,
@@ -288,8 +289,8 @@ async def test_a_replaced_owner_takes_no_offence_at_what_it_has_not_seen() -> No
 
 
 @on_virtual_time
-async def test_the_log_cursor_stays_at_low_not_at_done() -> None:
-    async with one_node(level=4) as (cluster, member):
+async def test_a_subscription_resumes_from_low_not_from_done() -> None:
+    async with one_node() as (cluster, member):
         producing, other = await produce(cluster, member, "t"), await produce(cluster, member)
         first = await producing.put(b"t1", txn_number=0, begin=True)
         ack = await other.put(b"x")
@@ -297,8 +298,6 @@ async def test_the_log_cursor_stays_at_low_not_at_done() -> None:
         state = await open_cursor(member, start=LATEST)
         assert state.done.seq == ack.seq + 1
         assert state.done.low == first.seq
-        cursor = await cluster.log.cursor("7.mailer", create=False)
-        assert cursor.position == first.seq
         await producing.put(b"t2", txn_number=0, commit=True)
         again = await open_cursor(member, nonce="2")
         done = again.done
@@ -334,16 +333,10 @@ async def aged(cluster: Cluster, member: Member, count: int = 8) -> list[int]:
 
 @on_virtual_time
 async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
-    async with one_node(
-        level=2, checkpoint_age_ms=5000, free_patience_ms=0, free_interval_ms=5000
+    async with one_channel(
+        7, 30, checkpoint_age_ms=5000, free_patience_ms=0, free_interval_ms=5000
     ) as (cluster, member):
-        await cluster.create(member, 8, retention_age_s=30)
-        await aged(cluster, member)
-        await asyncio.sleep(200)
-        assert await cluster.log.earliest() == 1, "channel 7 keeps everything since it began"
-        await member.endpoint.call(
-            requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
-        )
+        seqs = await aged(cluster, member)
         await asyncio.sleep(200)
         earliest = await cluster.log.earliest()
         record = await checkpoints(cluster)
@@ -352,32 +345,24 @@ async def test_retention_trims_to_the_older_checkpoint_at_most() -> None:
         await asyncio.sleep(600)
         assert len(member.site.on_objects.requests) == before, "old and gone: nobody looks any more"
         refused = await (await Consuming(cluster, member).open()).subscribe(
-            1, vcid=8, start=Start(form=StartForm.SEQ, value=earliest - 1)
+            1, start=Start(form=StartForm.SEQ, value=seqs[-1])
         )
         assert is_class(refused, ErrorCode.OUT_OF_RANGE)
         new = await cluster.node("n2")
         leader = await cluster.assign(new)
         assert leader.earliest == earliest
-        assert 8 in leader.sequencer.fold.vchannels
+        assert 7 in leader.sequencer.fold.vchannels
 
 
 @on_virtual_time
-async def test_what_all_channels_have_trimmed_leaves_the_log() -> None:
-    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
-        await cluster.create(member, 8)
+async def test_what_the_only_channel_has_trimmed_leaves_the_log() -> None:
+    async with one_node(checkpoint_age_ms=5000) as (cluster, member):
         producing = await produce(cluster, member)
         seqs = await aged(cluster, member)
 
-        async def trim(vcid: int, before: int) -> None:
-            request = requests.AppendControl(
-                pchannel=P, term=1, kind="vc-trim", vcid=vcid, trim_before=before
-            )
-            await member.endpoint.call(request)
-
-        await trim(7, seqs[5])
-        await asyncio.sleep(200)
-        assert await cluster.log.earliest() == 2, "channel 8 has kept everything since it began"
-        await trim(8, seqs[4])
+        await member.endpoint.call(
+            requests.AppendControl(pchannel=P, term=1, kind="vc-trim", vcid=7, trim_before=seqs[4])
+        )
         await asyncio.sleep(200)
         assert await cluster.log.earliest() == seqs[4]
         await producing.put(b"more")
@@ -416,11 +401,7 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
         return await open_writer(self, term)
 
     monkeypatch.setattr(PchannelOwner, "_open_writer", sleepy)
-    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, old):
-        await cluster.create(old, 8, retention_age_s=20)
-        await old.endpoint.call(
-            requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
-        )
+    async with one_channel(8, 20, checkpoint_age_ms=5000) as (cluster, old):
         producing = await produce(cluster, old)
         await producing.put(b"a", vcid=8)
         await asyncio.sleep(10)
@@ -440,13 +421,8 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_a_cursor_holds_the_log_until_it_is_deleted() -> None:
-    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
-        await cluster.create(member, 9, retention_age_s=20)
-        await member.endpoint.call(
-            requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
-        )
-        await cluster.create(member, 10, retention_age_s=20)
+async def test_a_subscription_holds_the_log_until_it_is_deleted() -> None:
+    async with one_channel(9, 20, checkpoint_age_ms=5000) as (cluster, member):
         producing = await produce(cluster, member)
         seqs = [(await producing.put(b"%d" % n, vcid=9)).seq for n in range(4)]
         state = await member.endpoint.call(
@@ -607,11 +583,7 @@ async def test_a_channel_that_began_above_the_trim_lost_nothing_to_it() -> None:
 
 @on_virtual_time
 async def test_retention_cuts_no_transaction_that_is_kept() -> None:
-    async with one_node(level=2, checkpoint_age_ms=5000) as (cluster, member):
-        await cluster.create(member, 8, retention_age_s=100)
-        await member.endpoint.call(
-            requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
-        )
+    async with one_channel(8, 100, checkpoint_age_ms=5000) as (cluster, member):
         producing = await produce(cluster, member)
         await producing.put(b"old", vcid=8)
         begun = await producing.put(b"a", vcid=8, txn_number=0, begin=True, keep_alive_ms=60_000)

@@ -20,10 +20,8 @@ from tests.unit.streaming.node.test_archive_compaction import Topic
 from tests.unit.streaming.node.test_archive_rounds import copied
 
 from woodpecker.errors import Corrupt, Unavailable
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Cut, Trim
 from woodpecker.streaming.core.queues.records import Disposition
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.node.queues import payloads
@@ -153,10 +151,9 @@ async def test_messages_from_before_offsets_were_counted_are_delivered():
         await producing.put(b"a", b"b")
         await producing.put(b"other", vcid=OTHER)
         await producing.put(b"c", txn_number=0, begin=True, commit=True)
-        await cluster.admin.change(FEATURES, lambda _: Features(level=4))
-        await asyncio.sleep(1)
+        await cluster.upgrade(member)
         working = Working(await open_queue(member, start=EARLIEST))
-        await producing.put(b"d")
+        await (await produce(cluster, member, "b")).put(b"d")
         assert await working.payloads(4) == [b"a", b"b", b"c", b"d"]
 
 

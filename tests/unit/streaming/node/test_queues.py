@@ -18,11 +18,9 @@ from tests.unit.streaming.node.queue_kit import (
 
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.queues import rules as queue_rules
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings, Rejection
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.node.queues import registry
@@ -307,12 +305,8 @@ async def test_a_name_is_either_shared_or_ordinary():
 
 
 @on_virtual_time
-async def test_queues_need_level_four():
-    async with a_channel(level=3) as (cluster, member, _):
-        with pytest.raises(Refused, match="cluster upgrade"):
-            await open_queue(member)
-        await cluster.admin.change(FEATURES, lambda _: Features(level=4))
-        # Workers that start together right after the upgrade must all get in.
+async def test_workers_that_start_together_open_the_same_queue():
+    async with a_channel() as (_, member, _):
         queues = await asyncio.gather(*(open_queue(member) for _ in range(5)))
         assert len(set(queues)) == 1
 

@@ -354,19 +354,19 @@ async def test_a_disk_without_room_is_told_until_there_is_some(
         assert owner.status.reason == ""
 
 
-@pytest.mark.parametrize("level", [2, 3])
 @on_virtual_time
-async def test_a_cursor_that_came_to_be_beside_the_end_of_its_channel_holds_nothing(level) -> None:
+async def test_a_cursor_that_came_to_be_beside_the_end_of_its_channel_holds_nothing() -> None:
     """Its owner may sleep between the look at the channel and the record, while a new one deletes the channel."""
     quick = {"checkpoint_age_ms": 5000, "free_patience_ms": 0, "sweep_interval_ms": 60_000}
-    async with one_node(level=level, **quick) as (cluster, member):
+    async with one_node(level=3, **quick) as (cluster, member):
         await cluster.create(member, 9, retention_age_s=20)
-        producing = await produce(cluster, member)
-        await producing.put(b"old", vcid=9)
+        await (await produce(cluster, member)).put(b"old", vcid=9)
         await member.endpoint.call(
             requests.AppendControl(pchannel=P, term=1, kind="vc-delete", vcid=7)
         )
         await cluster.log.cursor("7.late", start=0)
+        await cluster.upgrade(member)
+        producing = await produce(cluster, member)
         for n in range(12):
             await producing.put(b"%d" % n, vcid=9)
             await asyncio.sleep(20)

@@ -1,10 +1,12 @@
-"""Subscriptions are rows of the fold at feature level 5, and cursors of the log below it."""
+"""Subscriptions are rows of the fold. Those that older releases stored as cursors are migrated."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.unit.streaming.node.kit import (
@@ -19,16 +21,14 @@ from tests.unit.streaming.node.kit import (
     until,
 )
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.values import Position, Where
 from woodpecker.streaming.node.subscriptions import registry
 from woodpecker.streaming.requests import CursorState
 from woodpecker.testing.virtual import on_virtual_time
-
-both_levels = pytest.mark.parametrize("level", [4, 5])
 
 
 async def attach(member: Member, name: str = "mailer", **fields: Any) -> CursorState:
@@ -76,9 +76,20 @@ async def half_finished(cluster: Cluster, member: Member, *names: str) -> list[C
     ]
 
 
-async def upgrade(cluster: Cluster) -> None:
-    await cluster.admin.change(FEATURES, lambda _: Features(level=5))
-    await asyncio.sleep(1.1)
+async def upgraded_with(cluster: Cluster, member: Member, *names: str) -> list[CursorState]:
+    """Store half-finished subscriptions as cursors, and open the log with this version."""
+    sent, where = await send(cluster, member), Where(type="a", properties=((b"p", b"v"),))
+    state = {"generation": 3, "holder": "me", "done": sent[1], "ranges": ((sent[3], sent[4]),)}
+    for name in names:
+        await cluster.store_cursor(name, CursorRecord(**state, nonce="n", where=where))
+    assert not member.leader.sequencer.fold.subscriptions.is_valid
+    await cluster.upgrade(member)
+    return [CursorState(cursor=name, vcid=VCID, **state, where=where) for name in names]
+
+
+@pytest.fixture
+def only_requests_migrate(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry.Subscriptions, "finish_migration", AsyncMock())
 
 
 async def successor(cluster: Cluster) -> Member:
@@ -103,22 +114,10 @@ async def test_the_next_leader_has_all_state_without_any_cursor(wait_s: int) -> 
 
 
 @on_virtual_time
-async def test_an_older_store_gets_no_records_of_subscriptions() -> None:
-    async with one_node(level=4) as (cluster, member):
-        sent = await send(cluster, member)
-        end = member.leader.sequencer.fold.next_seq
-        await commit(member, await attach(member), sent[2], can_wait=True)
-        await asyncio.sleep(70)
-        assert [cursor.name for cursor in await cluster.log.cursors()] == [f"{VCID}.mailer"]
-        assert member.leader.sequencer.fold.next_seq == end
-
-
-@on_virtual_time
 async def test_a_holder_continues_through_the_upgrade_and_the_cursors_are_deleted() -> None:
     async with one_node(level=4) as (cluster, member):
-        before = await half_finished(cluster, member, "audit", "mailer")
+        before = await upgraded_with(cluster, member, "audit", "mailer")
         await cluster.log.cursor("not-a-subscription")
-        await upgrade(cluster)
         await asyncio.sleep(100)
         assert [cursor.name for cursor in await cluster.log.cursors()] == ["not-a-subscription"]
         assert await listed(member) == before
@@ -127,30 +126,18 @@ async def test_a_holder_continues_through_the_upgrade_and_the_cursors_are_delete
         assert await listed(await successor(cluster)) == [before[0], moved]
 
 
-@on_virtual_time
-async def test_a_log_that_only_gets_commits_notices_the_upgrade() -> None:
-    async with one_node(level=4) as (cluster, member):
-        (state,) = await half_finished(cluster, member, "mailer")
-        await asyncio.sleep(100)
-        await upgrade(cluster)
-        moved = await commit(member, state, member.leader.position)
-        await asyncio.sleep(40)
-        assert await cluster.log.cursors() == []
-        assert await listed(member) == [moved]
-
-
+@pytest.mark.usefixtures("only_requests_migrate")
 @on_virtual_time
 async def test_leftover_cursors_do_not_undo_later_changes() -> None:
     async with one_node(level=4) as (cluster, member):
-        _, state = await half_finished(cluster, member, "deleted", "mailer")
-        await upgrade(cluster)
-        assert await member.leader.has_level(5)
+        _, state = await upgraded_with(cluster, member, "deleted", "mailer")
         await delete(member, "deleted")
         moved = await commit(member, state, member.leader.position)
         assert len(await cluster.log.cursors()) == 2
         assert await listed(await successor(cluster)) == [moved]
 
 
+@pytest.mark.usefixtures("only_requests_migrate")
 @pytest.mark.parametrize("copied", [1, 2, 3])
 @on_virtual_time
 async def test_the_next_leader_completes_an_interrupted_migration(
@@ -158,9 +145,7 @@ async def test_the_next_leader_completes_an_interrupted_migration(
 ) -> None:
     monkeypatch.setattr(registry, "COPIES_AT_ONCE", 1)
     async with one_node(level=4) as (cluster, member):
-        before = await half_finished(cluster, member, "a", "b", "c")
-        await upgrade(cluster)
-        assert await member.leader.has_level(5)
+        before = await upgraded_with(cluster, member, "a", "b", "c")
         migration = asyncio.ensure_future(member.leader.subscriptions.store())
         for _ in range(copied):
             await member.leader.sequencer.next_write()
@@ -171,11 +156,10 @@ async def test_the_next_leader_completes_an_interrupted_migration(
         assert await listed(await successor(cluster)) == before
 
 
-@both_levels
 @pytest.mark.parametrize("action", ["create", "commit", "delete", "list", "look"])
 @on_virtual_time
-async def test_a_replaced_leader_confirms_nothing(level: int, action: str) -> None:
-    async with one_node(level=level) as (cluster, member):
+async def test_a_replaced_leader_confirms_nothing(action: str) -> None:
+    async with one_node() as (cluster, member):
         (state,) = await half_finished(cluster, member, "mailer")
         await successor(cluster)
         actions = {
@@ -191,28 +175,17 @@ async def test_a_replaced_leader_confirms_nothing(level: int, action: str) -> No
 
 
 @on_virtual_time
-async def test_a_change_that_the_migration_has_overtaken_is_not_confirmed() -> None:
-    async with one_node(level=4) as (cluster, member):
-        before = await half_finished(cluster, member, "mailer")
-        store = await member.leader.subscriptions.store()
-        await upgrade(cluster)
-        assert await member.leader.has_level(5)
-        assert await listed(member) == before
-        with pytest.raises(Refused, match="send the request again"):
-            await store.delete((VCID, "mailer"))
-        assert await listed(member) == before
-
-
-@on_virtual_time
 async def test_the_largest_cursor_does_not_block_the_migration() -> None:
     async with one_node(level=4) as (cluster, member):
-        for size in range(65_500, 65_400, -10):
-            with suppress(Refused):
-                await attach(member, "large" * 20, where=Where(key=bytes(size)))
-        await attach(member)
-        before = [(one.cursor, one.done) for one in await listed(member)]
-        await upgrade(cluster)
-        assert [(one.cursor, one.done) for one in await listed(await successor(cluster))] == before
+        largest = CursorRecord(done=member.leader.position, holder="me", nonce="n" * 32)
+        for size in range(65_400, 65_540):
+            with suppress(InvalidRequest):
+                await cluster.store_cursor(
+                    "large" * 20, replace(largest, where=Where(key=bytes(size)))
+                )
+        (small,) = await upgraded_with(cluster, member, "mailer")
+        large, other = await listed(member)
+        assert (large.done, large.where, other) == (largest.done, Where(), small)
 
 
 @on_virtual_time
@@ -227,10 +200,9 @@ async def test_the_holder_of_a_deleted_subscription_cannot_move_a_new_one_of_tha
         assert await listed(member) == [new]
 
 
-@both_levels
 @on_virtual_time
-async def test_a_reset_can_be_repeated_until_a_consumer_attaches(level: int) -> None:
-    async with one_node(level=level) as (cluster, member):
+async def test_a_reset_can_be_repeated_until_a_consumer_attaches() -> None:
+    async with one_node() as (cluster, member):
         sent, state = await send(cluster, member), await attach(member)
         reset = await commit(member, state, sent[2], reset=True)
         assert await commit(member, state, sent[2], reset=True) == reset
@@ -261,13 +233,10 @@ async def test_a_log_limits_the_number_of_its_subscriptions() -> None:
         assert (await attach(member)).generation == 2
 
 
-@pytest.mark.parametrize("level", [2, 3, 4, 5])
 @pytest.mark.parametrize("count", [0, 2])
 @on_virtual_time
-async def test_a_subscription_begins_in_a_log_that_was_trimmed_before_its_first_message(
-    level, count
-):
-    async with a_cluster(level=level) as cluster:
+async def test_a_subscription_begins_in_a_log_that_was_trimmed_before_its_first_message(count):
+    async with a_cluster() as cluster:
         member = await cluster.node("n1")
         await cluster.assign(member)
         created = await cluster.create(member, retention_age_s=60)

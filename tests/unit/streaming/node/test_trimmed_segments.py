@@ -11,11 +11,9 @@ import pytest
 from tests.seeds import seeds
 from tests.unit.streaming.node.kit import VCID, produce, until
 from tests.unit.streaming.node.test_archive_compaction import Topic, a_topic
-from tests.unit.streaming.node.test_archive_joining import upgrade
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied
 
 from woodpecker.log.rules.space import SHORT_LIVED
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.batch_meta import Keep, Trim
 from woodpecker.streaming.core.read.marks import part_bytes
 from woodpecker.streaming.core.values import Start, StartForm
@@ -145,17 +143,6 @@ async def test_nothing_is_copied_while_trims_keep_passing_whole_segments():
             await delete_below(topic.member.leader, VCID, start)
             await asyncio.sleep(DAY_S / 48)
         assert topic.archive.end_seq == 0
-
-
-@on_virtual_time
-async def test_nothing_is_copied_while_older_members_may_lead(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.JOINS - 1)
-    async with four_segments() as topic:
-        await delete_below(topic.member.leader, VCID, 6)
-        await asyncio.sleep(DAY_S / 4)
-        assert topic.archive.end_seq == 0
-        await upgrade(topic.cluster)
-        await check_a_day_later(topic, 6)
 
 
 @pytest.mark.parametrize("is_shared", [False, True])

@@ -17,7 +17,6 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import CUT
 from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.core.backup.cut import SHORT_PAUSE_MS, CutState
-from woodpecker.streaming.core.cluster import election
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node import service as node_service
@@ -199,15 +198,11 @@ async def test_such_a_backup_fails_and_restores_a_channel_only_if_that_is_accept
         assert await read(await service.client.open_channel("copy"))
 
 
-@pytest.mark.parametrize("old", ["member", "coordinator"])
 @on_virtual_time
-async def test_an_older_version_is_named_as_the_reason(monkeypatch, old):
-    if old == "member":
-        monkeypatch.delitem(node_service._ANSWERS, PauseLog)
-    else:
-        monkeypatch.setattr(election, "LEVEL", 5)
+async def test_an_older_version_is_named_as_the_reason(monkeypatch):
+    monkeypatch.delitem(node_service._ANSWERS, PauseLog)
     async with busy(monkeypatch) as service:
-        assert f"{old} runs an older version" in await caveat_of(service.store)
+        assert "member runs an older version" in await caveat_of(service.store)
         assert max(service.waits_s) < SHORT_PAUSE_MS / 1000
 
 

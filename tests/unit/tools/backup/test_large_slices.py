@@ -24,12 +24,9 @@ from woodpecker.log.integrity import large_objects
 from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.observability.base import SILENT
 from woodpecker.streaming import standalone
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.archive.records import Replacement, Slice
+from woodpecker.streaming.core.archive.records import Replacement
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.archive.search import Wanted
-from woodpecker.streaming.core.features import JOINS
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
@@ -82,9 +79,9 @@ async def one_slice():
         yield here, service
 
 
-@pytest.mark.parametrize(("kind", "level"), [("place", JOINS), ("directory", JOINS - 1)])
+@pytest.mark.parametrize("kind", ["place", "directory"])
 @on_virtual_time
-async def test_a_large_slice_is_backed_up_and_restored(kind, level, tmp_path):
+async def test_a_large_slice_is_backed_up_and_restored(kind, tmp_path):
     async with one_slice() as (here, service):
         before = await everything(service.native, "t")
         leader, vcid, (only,) = await archive_of(service, "t")
@@ -102,12 +99,10 @@ async def test_a_large_slice_is_backed_up_and_restored(kind, level, tmp_path):
             source, whole = DirectorySource(tmp_path), restored(here.store, tmp_path)
         async with whole as store, service_on(store) as copy:
             assert await everything(copy.native, "t") == before
-        records = StreamRecords(here.store.environment.catalog.store, here.runtime)
-        await records.change(FEATURES, lambda _: Features(level=level))
         await bring_back(here, service, "t=copy", source=source)
         assert await everything(service.native, "copy") == before
         _, _, copies = await archive_of(service, "copy")
-        assert (max(one.size_bytes for one in copies) > LARGE_BYTES) == (level == JOINS)
+        assert max(one.size_bytes for one in copies) > LARGE_BYTES
         assert {(one.tombstones_us, one.has_unreadable) for one in copies} == {(5, True)}
 
 
@@ -341,12 +336,6 @@ def test_a_planted_bug_that_keeps_half_of_a_deleted_object_is_found(tmp_path, mo
         test_an_object_that_is_deleted_during_its_copy_is_left_out(
             "directory", tmp_path, monkeypatch
         )
-
-
-def test_a_planted_bug_that_divides_a_slice_without_its_notes_is_found(tmp_path, monkeypatch):
-    monkeypatch.setattr(Slice, "with_notes_of", lambda part, _: part)
-    with pytest.raises(AssertionError, match=r"\(0, False\)"):
-        test_a_large_slice_is_backed_up_and_restored("place", JOINS - 1, tmp_path)
 
 
 @pytest.mark.deep

@@ -8,7 +8,16 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from tests.unit.streaming.node.kit import LOG, VCID, Cluster, P, a_cluster, one_node, produce
+from tests.unit.streaming.node.kit import (
+    LOG,
+    VCID,
+    Cluster,
+    P,
+    a_cluster,
+    one_channel,
+    one_node,
+    produce,
+)
 from tests.unit.tools.backup.kit import older_index
 
 import woodpecker as wp
@@ -18,10 +27,13 @@ from woodpecker.log.metadata.node_records import NodeRecords
 from woodpecker.log.rules.membership import NodeRecord
 from woodpecker.log.storage.memory import MemoryObjectStore
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES, KAFKA_BROKERS, PCHANNELS
+from woodpecker.streaming.codec.records import CHECKPOINTS, KAFKA_BROKERS, PCHANNELS
+from woodpecker.streaming.core.features import OLDEST_SERVED
 from woodpecker.streaming.core.groups.records import Committed
-from woodpecker.streaming.core.records import Features, KafkaBroker, KafkaBrokers
+from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.metadata.features import write_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
@@ -35,7 +47,7 @@ async def busy_service():
 
     It has no archive. ``test_archive_backup.py`` has the tests with one.
     """
-    async with one_node(level=2, checkpoint_age_ms=4_000) as (cluster, member):
+    async with one_channel(VCID + 1, 2, checkpoint_age_ms=4_000) as (cluster, member):
         producer = await produce(cluster, member)
 
         async def write_for(seconds):
@@ -43,12 +55,6 @@ async def busy_service():
                 await producer.put(b"x", vcid=VCID + 1)
                 await asyncio.sleep(2)
 
-        await member.endpoint.call(
-            requests.AppendControl(
-                pchannel=P, term=cluster.term, kind="vc-delete", vcid=VCID, name=f"c{VCID}"
-            )
-        )
-        await cluster.create(member, VCID + 1, retention_age_s=2)
         await write_for(20)
         assert member.leader.earliest > 0
         yield cluster, member, write_for
@@ -71,6 +77,7 @@ async def restored(directory):
     cluster.admin = StreamRecords(site.store, site.runtime)
     cluster.log = await site.client.open_log(LOG)
     cluster.term = (await cluster.admin.load(PCHANNELS.key(P))).record.term
+    await write_level(cluster.admin, OLDEST_SERVED)
     try:
         member = await cluster.node("n1")
         await cluster.assign(member)
@@ -197,12 +204,12 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
         await producer.put(b"a")
         named = {"pchannel": P, "vcid": VCID, "cursor": "mailer"}
         start = Start(form=StartForm.EARLIEST)
-        await member.endpoint.call(requests.OpenCursor(**named, start=start, nonce="n"))
+        await cluster.store_cursor("mailer", CursorRecord(done=Position(0)))
 
         async def consume_more():
             await producer.put(b"b", b"c", b"d")
             done = Position(member.leader.sequencer.acked, low=member.leader.sequencer.acked)
-            await member.endpoint.call(requests.CommitCursor(**named, generation=1, done=done))
+            await cluster.store_cursor("mailer", CursorRecord(done=done))
 
         during(monkeypatch, export._Export, "_write_segments", after=consume_more)
         if is_older_backup:
@@ -232,10 +239,11 @@ async def test_a_subscription_that_migrates_during_a_backup_is_restored(
         await (await produce(cluster, member)).put(b"a")
         named = {"pchannel": P, "vcid": VCID, "cursor": "mailer"}
         start = Start(form=StartForm.LATEST)
-        opened = await member.endpoint.call(requests.OpenCursor(**named, start=start, nonce="n"))
+        stored = CursorRecord(done=member.leader.position, generation=1)
+        await cluster.store_cursor("mailer", stored)
 
         async def migrate():
-            await cluster.admin.change(FEATURES, lambda _: Features(level=5))
+            await cluster.upgrade(member)
             await asyncio.sleep(100)
             assert await cluster.log.cursors() == []
 
@@ -248,7 +256,8 @@ async def test_a_subscription_that_migrates_during_a_backup_is_restored(
         await back_up(cluster, tmp_path)
     async with restored(tmp_path) as (_, member):
         look = requests.OpenCursor(**named, start=start, attach=False)
-        assert await member.endpoint.call(look) == opened
+        found = await member.endpoint.call(look)
+        assert (found.done, found.generation) == (stored.done, 1)
 
 
 @on_virtual_time
@@ -313,11 +322,3 @@ async def test_a_restore_waits_for_listings_that_lag(tmp_path, monkeypatch):
     monkeypatch.setattr(MemoryObjectStore, "list", late)
     async with restored(tmp_path) as (_, member):
         assert VCID + 1 in member.leader.sequencer.fold.vchannels
-
-
-@pytest.mark.parametrize(("level", "expected"), [(4, 1), (5, 2)])
-@on_virtual_time
-async def test_the_format_of_a_backup_rises_only_with_the_feature_level(tmp_path, level, expected):
-    async with one_node(level=level) as (cluster, _):
-        await back_up(cluster, tmp_path)
-    assert json.loads((tmp_path / "backup.json").read_text())["format"] == expected

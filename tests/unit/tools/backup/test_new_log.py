@@ -68,8 +68,6 @@ async def add(writer, way, vcid, first, end, **options):
         await writer.add_slice(vcid, reader.of, await reader.whole())
     elif way == "large":
         await writer.add_large(vcid, reader)
-    elif way == "divided":
-        await writer.add_divided(vcid, reader, SLICE_BYTES)
     else:
         for entry in entries(vcid, first, end):
             await writer.add_entry(vcid, entry, SLICE_BYTES)
@@ -95,7 +93,7 @@ def messages(vcid, first, end):
 async def test_partitions_keep_their_order_in_objects_of_bounded_size(monkeypatch):
     settings = replace(module.SETTINGS, archive_object_bytes=OBJECT_BYTES)
     monkeypatch.setattr(module, "SETTINGS", settings)
-    steps = [("small", 2)] * 5 + [("divided", 7), ("large", 4), ("small", 1)] + [("entries", 1)] * 8
+    steps = [("small", 2)] * 5 + [("small", 3), ("large", 4), ("small", 1)] + [("entries", 1)] * 8
     async with writing() as (_, log, writer):
         end, vcids = 0, range(1, 6)
         for way, count in steps:
@@ -113,17 +111,15 @@ async def test_partitions_keep_their_order_in_objects_of_bounded_size(monkeypatc
         assert writer.slices[1][-1].end_index
 
 
-@pytest.mark.parametrize("way", ["small", "large", "divided"])
+@pytest.mark.parametrize("way", ["small", "large"])
 @on_virtual_time
 async def test_damaged_messages_stop_the_copy_unless_they_were_trimmed(way):
-    async with writing() as (_, log, writer):
+    async with writing() as (_, _, writer):
         with pytest.raises(wp.Corrupt, match="offsets 10 to 10, 12 to 13 "):
             await add(writer, way, 1, 10, 16, damaged=(10, 12, 13))
         await add(writer, way, 2, 10, 16, damaged=(10, 12), start=13)
         await writer.flush()
         assert writer.slices[2][-1].end_offset == 16
-        if way == "divided":
-            assert (await stored_in(log, writer))[2] == messages(2, 13, 16)
 
 
 @pytest.mark.parametrize("way", ["small", "large"])

@@ -274,8 +274,8 @@ async def test_a_quota_and_a_low_feature_level_refuse_a_channel():
         await service.set_quota("team.*", channels=2)
         with pytest.raises(wp.WoodpeckerError, match="quota"):
             await bring_back(here, service, "orders=team.orders")
-        await service.records.change(FEATURES, lambda _: Features(level=6))
-        with pytest.raises(wp.InvalidRequest, match="feature level 7"):
+        await service.records.change(FEATURES, lambda _: Features(level=9))
+        with pytest.raises(wp.InvalidRequest, match=r"feature level 9.*stop all members"):
             await bring_back(here, service, "orders=copy")
         assert await service.native.list_channels() == ["orders"]
 

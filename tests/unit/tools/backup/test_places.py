@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from dataclasses import replace
 
 import pytest
 from tests.kit.faulty import Fault, Faults
@@ -14,14 +12,10 @@ import woodpecker as wp
 from woodpecker.app import client
 from woodpecker.log.metadata.last_backup import load_last_backup
 from woodpecker.log.upkeep.sealing import seal_log
-from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.standalone import Standalone
 from woodpecker.testing.virtual import on_virtual_time
 from woodpecker.tools import backup
 from woodpecker.tools.backup.core import place_format as backup_place
-from woodpecker.tools.backup.index import Backup, encode_index
-from woodpecker.tools.backup.records import encoded
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 
@@ -313,12 +307,3 @@ async def test_both_kinds_report_their_progress(tmp_path):
     for meter in meters:
         assert meter.done == pytest.approx(meter.total, rel=0.02)
         assert meter.done > 400_000
-
-
-@pytest.mark.parametrize(
-    ("level", "number"), [(4, 1), (5, 2), (6, 3), (7, 4), (8, 5), (9, 6), (10, 7)]
-)
-def test_the_format_of_an_index_follows_the_feature_level(level, number):
-    empty = Backup(logs=(), records={}, checkpoints={}, tails={})
-    records = {FEATURES.path: encoded(Features(level=level))}
-    assert json.loads(encode_index(replace(empty, records=records)))["format"] == number

@@ -3,7 +3,6 @@
 import pytest
 from tests.unit.streaming.node.kit import P, one_node
 
-from woodpecker.streaming.core.features import PARTIAL_RESTORES
 from woodpecker.streaming.core.groups import share
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.groups.share import SharedTopic, ShareGroup
@@ -73,13 +72,3 @@ async def test_a_group_is_refused_if_its_name_is_of_the_other_kind_or_has_no_roo
             with pytest.raises(Refused, match=text):
                 await member.endpoint.call(request)
         assert member.leader.sequencer.fold == before
-
-
-@pytest.mark.parametrize(
-    "asked", [group("g", {20: 1}), share_group("g", 20)], ids=["plain", "share"]
-)
-@on_virtual_time
-async def test_a_log_below_the_feature_level_refuses_groups(asked):
-    async with one_node(level=PARTIAL_RESTORES - 1) as (_, member):
-        with pytest.raises(Refused, match=f"feature level {PARTIAL_RESTORES}"):
-            await member.endpoint.call(asked)

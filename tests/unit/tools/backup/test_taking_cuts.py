@@ -16,7 +16,7 @@ from tests.unit.tools.backup.place_kit import site
 from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState
-from woodpecker.streaming.core.features import CUTS, SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import LEVEL, SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.records import CoordinatorRecord, Features, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.metadata.cuts import wait_for_cut
@@ -29,7 +29,7 @@ from woodpecker.tools.backup.records import read_values
 
 pytestmark = pytest.mark.usefixtures("no_threads")
 
-COORDINATOR = CoordinatorRecord(epoch=4, holder="1" * 32, address="here", features_max=CUTS)
+COORDINATOR = CoordinatorRecord(epoch=4, holder="1" * 32, address="here", features_max=LEVEL)
 ENDS = {"p0": 2, "p1": 3}
 IDLE = CutRecord(state=CutState.IDLE)
 
@@ -164,7 +164,6 @@ async def test_a_tail_that_is_not_certain_makes_no_cut(monkeypatch):
     [
         ({"coordinator": None}, "no coordinator", False),
         ({"coordinator": replace(COORDINATOR, holder="")}, "no coordinator", False),
-        ({"coordinator": replace(COORDINATOR, features_max=CUTS - 1)}, "older version", True),
         ({"level": SUBSCRIPTIONS_IN_LOG - 1}, "level is too low", True),
     ],
 )
@@ -205,7 +204,7 @@ ADDING = {"meanwhile": partial(add_pchannel, name="p2")}
         ({"done": {"problem": "too late"}}, "too late", False),
         ({"made": {"problem": "too old", "needs_upgrade": True}}, "older version", True),
         (putting(codec.COORDINATOR, replace(COORDINATOR, epoch=5)), "has changed", False),
-        (putting(codec.FEATURES, Features(level=CUTS)), "were being changed", False),
+        (putting(codec.FEATURES, Features(level=LEVEL)), "were being changed", False),
         (putting(codec.LAYOUT, LayoutRecord()), "were being changed", False),
         (ADDING, "were being added", False),
         (ADDING | {"made": {"ends": ENDS | {"p2": 2}}}, "were being added", False),

@@ -18,7 +18,6 @@ from woodpecker.base.runtime.tasks import cancel_and_wait
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.kafka.admin.routing import Router
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, OffsetFetchRequest
-from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.requests import ChangeChannel
@@ -141,19 +140,6 @@ async def test_services_that_share_a_group_id_move_in_different_waves():
         await pair.promote(allowed=["group-active:g"])
         assert await offsets(pair.here, "g") == {"t": 4, "u": 7}
         assert member.member_id in pair.target.context.coordinator.find("g").group.members
-
-
-@on_virtual_time
-async def test_below_level_6_a_shared_group_id_is_refused_until_it_has_the_offsets(monkeypatch):
-    monkeypatch.setattr(features, "LEVEL", features.MIRRORS)
-    async with with_group("u") as pair:
-        await pair.copy(Selection(["t"]))
-        await commit(pair.here, "g", "t", 4)
-        await pair.copy()
-        with pytest.raises(Conflict, match=r"group g lacks .* u:0.*woodpecker group reset g u:0 4"):
-            await pair.promote()
-        await commit(pair.here, "g", "u", 4)
-        await pair.promote()
 
 
 @on_virtual_time

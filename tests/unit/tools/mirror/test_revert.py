@@ -14,7 +14,8 @@ from tests.unit.tools.mirror.kit import ALL, Pair, a_pair, fill_again, without_i
 
 from woodpecker.errors import Conflict
 from woodpecker.kafka.wire import groups_api
-from woodpecker.streaming.core import features
+from woodpecker.streaming.core import fold
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.mirror.source import FORMER_SERVERS, FORMER_TOPIC_ID
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.streaming.requests.mirror import CopiedRange
@@ -149,7 +150,7 @@ async def test_writes_to_both_clusters_are_a_finding_of_their_own():
 async def test_a_source_with_other_messages_at_the_same_offsets_is_refused(monkeypatch, state):
     without_ids_and_epochs(monkeypatch)
     if state == "promoted at level 5":
-        monkeypatch.setattr(features, "LEVEL", features.MIRRORS)
+        monkeypatch.setattr(fold, "REVERTS", LEVEL + 1)  # so the promotion forgets the last copy
     async with a_pair() as pair:
         await pair.there.produce("t", batch(b"same", b"copied"))
         await pair.copy()
@@ -162,8 +163,6 @@ async def test_a_source_with_other_messages_at_the_same_offsets_is_refused(monke
             await pair.mirrors.promote(topic, [2])
         if state == "written":
             await pair.here.produce("t", batch(b"new"))
-        # Below level 6 the revert itself is refused, and here only its check matters.
-        monkeypatch.setattr(pair.mirrors, "revert", lambda *_, **__: asyncio.sleep(0))
         await fill_again(pair, b"same", *[b"other"] * 39)
         found = await revert(pair, "truncated:t")
         assert "other messages than the copy (at offset 1 of partition 0)" in found["truncated:t"]

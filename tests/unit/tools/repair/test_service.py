@@ -18,7 +18,7 @@ from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup.adoption import Stage
 from woodpecker.streaming.core.backup.history import LEAST_TERM_JUMP
 from woodpecker.streaming.core.cluster.election import NOBODY
-from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import (
     Assignment,
@@ -221,7 +221,7 @@ async def test_logs_that_are_not_the_services_or_were_never_used_are_passed_over
         await create_continuation(site.env, "stream.p5000", parent, 9)
         child = await create_continuation(site.env, "stream.p5001", parent, 9)
         fold, name = (
-            Fold(next_seq=9, parent="p0", features=SPLITS, counted_from=0),
+            Fold(next_seq=9, parent="p0", features=LEVEL, counted_from=0),
             checkpoints.name_of(9, "0" * 32),
         )
         await checkpoints.put_checkpoint(child, site.env.runtime, fold, name)
@@ -298,7 +298,7 @@ async def test_a_split_during_the_repair_is_not_overwritten(monkeypatch):
         child = await create_continuation(
             site.env, "stream.p5000", await site.manifest("stream.p0"), 9
         )
-        fold = Fold(next_seq=9, parent="p0", features=SPLITS, counted_from=0)
+        fold = Fold(next_seq=9, parent="p0", features=LEVEL, counted_from=0)
         await checkpoints.put_first_checkpoint(site.stream, child, site.env.runtime, fold, "0" * 32)
         await site.stop()
         monkeypatch.setattr(service, "survey_service", survey_and_split)

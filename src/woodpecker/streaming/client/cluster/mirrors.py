@@ -83,7 +83,7 @@ class Mirrors:
 
         Raises:
             AlreadyExists: the topic is an ordinary one, was promoted, or mirrors another topic id.
-            InvalidRequest: the store's feature level is too low, or a permission is missing.
+            InvalidRequest: a permission is missing.
         """
         what = f"create the mirror of {request.name!r}"
         attributes = (*request.attributes, *source.attributes)
@@ -138,7 +138,7 @@ class Mirrors:
 
         Raises:
             Conflict: it was written to or has grown, or a transaction is open in it.
-            InvalidRequest: the store's feature level is too low, or a permission is missing.
+            InvalidRequest: a permission is missing.
         """
         request = RevertMirror(
             name=topic.name,

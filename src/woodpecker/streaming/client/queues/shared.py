@@ -124,8 +124,7 @@ class SharedSubscription:
 
         Raises:
             InvalidRequest: ``where`` or ``ordered`` differs from the stored value, the name belongs
-                to an ordinary subscription, a permission is missing, or the store is below feature
-                level 4.
+                to an ordinary subscription, or a permission is missing.
             Overloaded: A quota allows no more consumers.
             Unavailable: No leader answered in time.
         """

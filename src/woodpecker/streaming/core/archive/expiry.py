@@ -13,7 +13,6 @@ from msgspec import Struct, structs
 from woodpecker.streaming.core.archive.kept import left, size_of
 from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
-from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.values import Position
 
@@ -84,8 +83,7 @@ def with_holds(
     return structs.replace(
         expiry,
         held_seq=subscribed.seq,
-        # Without the index in the record, the next leader would find the subscription out of range.
-        held_index=subscribed.index if fold.features >= EXACT_STARTS else 0,
+        held_index=subscribed.index,
         held_offset=min(dead, queued_from(fold, vcid)),
     )
 

@@ -5,7 +5,7 @@
 - [C58] The leader trims the log behind the archive, or deletes an object, only if the record that
   allows it is safe. Otherwise a lost buffer would take that record away, and with it the only
   reference to older messages.
-- [C59] The newest checkpoint at or below ``safe`` is kept, and from feature level 3 on, trims stop at it.
+- [C59] The newest checkpoint at or below ``safe`` is kept, and trims stop at it.
   The two newest checkpoints usually lie beyond the end of a log that has lost its buffer.
 - [C60] A leader deletes only objects that it or an earlier leader wrote. It cannot know whether a
   later leader has added an object to the fold.
@@ -110,13 +110,8 @@ def plan(
     waiting: Waiting,
     *,
     is_archived: bool,
-    has_reserve: bool,
 ) -> Plan:
-    """Decide what to do next. A log without an archive is trimmed by ``core/archive/retention.py``.
-
-    Args:
-        has_reserve: the log keeps a safe checkpoint, and no trim passes it [C59].
-    """
+    """Decide what to do next. A log without an archive is trimmed by ``core/archive/retention.py``."""
     unneeded, point = waiting.unneeded, archive_trim_point(record, log.safe) if is_archived else 0
     if waiting.trim_limit is not None:
         unneeded, point = min(unneeded, waiting.trim_limit), min(point, waiting.trim_limit)
@@ -128,7 +123,7 @@ def plan(
     )
     needs_checkpoint = trim_point(record, cursor_lows=(), retention_low=free_to) < free_to
     must_be_safe = waiting.unnamed_at
-    if has_reserve and free_to > (point if is_archived else safe_low(record, log.safe)):
+    if free_to > (point if is_archived else safe_low(record, log.safe)):
         allowing = [
             ref.seq
             for ref in record.refs

@@ -1,6 +1,6 @@
 """Which slices of a channel are joined, which are merged, and which stay as they are.
 
-From feature level 9 on, slices of at least a block are *joined*: their blocks are copied
+Slices of at least a block are *joined*: their blocks are copied
 unchanged behind a new index. A slice that is half full, by size or by time, is *settled*, and is
 never joined again. Compacted channels are only merged.
 
@@ -23,7 +23,6 @@ from woodpecker.streaming.core.archive import merging
 from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.archive.merging import Fate, Run, weight_of
 from woodpecker.streaming.core.archive.records import Slice
-from woodpecker.streaming.core.features import JOINS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.settings import StreamSettings
 
@@ -51,8 +50,7 @@ def goal_of(vcid: int) -> float:
 def is_joined(fold: Fold, vcid: int, settings: StreamSettings) -> bool:
     """Return whether a channel's larger slices are joined."""
     return (
-        fold.features >= JOINS
-        and not fold.policies.of(vcid).compact
+        not fold.policies.of(vcid).compact
         and merging.joined_bytes_of(fold, vcid, settings) > 2 * settings.archive_block_bytes
     )
 

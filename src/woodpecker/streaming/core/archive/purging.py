@@ -14,7 +14,6 @@ from __future__ import annotations
 from woodpecker.streaming.core.archive.expiry import limits_of, removed_bytes
 from woodpecker.streaming.core.archive.joining import goal_of
 from woodpecker.streaming.core.archive.records import Slice
-from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import stored_start
 from woodpecker.streaming.settings import StreamSettings
@@ -49,7 +48,7 @@ def segment_patience_ms(settings: StreamSettings, *, is_inherited: bool) -> floa
 def has_inexact_start(fold: Fold, vcid: int) -> bool:
     """Return whether a channel's first slice can be purged only once a record names its start."""
     slices = fold.archives.of(vcid).slices
-    if not slices or vcid in fold.starts or fold.features < EXACT_STARTS:
+    if not slices or vcid in fold.starts:
         return False
     return not stored_start(fold, vcid, fold.vchannels[vcid].trim_before).is_exact
 

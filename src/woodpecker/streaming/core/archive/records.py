@@ -9,7 +9,7 @@ they expire.
 
 from __future__ import annotations
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 NEVER_MS = (1 << 63) - 1
 
@@ -79,12 +79,6 @@ class Slice(Struct, frozen=True, array_like=True, gc=False):
     def location(self) -> tuple[int, int]:
         """The token and position, which no other slice has."""
         return self.token, self.at
-
-    def with_notes_of(self, whole: Slice) -> Slice:
-        """Return this part of a slice with what a compaction needs to judge tombstones [C63]."""
-        return structs.replace(
-            self, tombstones_us=whole.tombstones_us, has_unreadable=whole.has_unreadable
-        )
 
 
 class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):

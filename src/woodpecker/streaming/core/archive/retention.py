@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from woodpecker.streaming.core.archive.rules import log_low
-from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.tables.channels import Vchannel
@@ -36,8 +35,6 @@ def start_floor(fold: Fold) -> int:
     floors = [
         max(channel.trim_before, 0 if fold.archives.of(vcid).slices else log_low(fold, vcid))
         for vcid, channel in fold.vchannels.items()
-        # Below this level the fold keeps the ``low`` of a channel that has become empty.
-        if fold.features >= EXACT_STARTS or fold.offsets[vcid].start < fold.offsets[vcid].next
     ]
     return min(floors, default=fold.next_seq)
 

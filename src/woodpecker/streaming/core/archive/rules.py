@@ -29,7 +29,7 @@ from woodpecker.streaming.core.archive.records import (
     Policy,
     Replacement,
 )
-from woodpecker.streaming.core.features import ARCHIVE, PARTIAL_ARCHIVES
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
 
 PREFIX = "archive/"
@@ -78,10 +78,7 @@ def has_archive(fold: Fold) -> bool:
 
 def may_have_objects(fold: Fold) -> bool:
     """Return whether a round may have written objects, even if none was ever recorded."""
-    return has_archive(fold) or (
-        fold.features >= PARTIAL_ARCHIVES
-        and any(one.trim_before for one in fold.vchannels.values())
-    )
+    return has_archive(fold) or any(one.trim_before for one in fold.vchannels.values())
 
 
 def log_low(fold: Fold, vcid: int) -> int:

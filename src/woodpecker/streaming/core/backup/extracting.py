@@ -27,12 +27,12 @@ from woodpecker.streaming.core.broadcast_origin import BroadcastCopy
 from woodpecker.streaming.core.channels import broadcasts as broadcast_rules
 from woodpecker.streaming.core.channels import growth
 from woodpecker.streaming.core.channels.topic_policy import policy_of
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import COUNTING, SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold, Vchannel
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.mirror.source import former_source_of, source_of
-from woodpecker.streaming.core.offsets import COUNTING, Offsets, counted
+from woodpecker.streaming.core.offsets import Offsets, counted
 from woodpecker.streaming.core.records import BroadcastRecord, VchannelRecord, partition_name
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.transactional_ids import Phase

@@ -2,19 +2,19 @@
 
 A broadcast is a sequence of idempotent steps, so a new coordinator can finish it after a crash:
 
-1. Take the locks, and an id, which the counters list as unfinished.
+1. Take an id, which the counters list as unfinished.
 2. Store the caller's key, and then the record as PENDING. From here on, the broadcast will finish.
 3. Append one control batch to each target.
-4. Store the results as DONE, remove the id from the counters, and release the locks.
+4. Store the results as DONE, and remove the id from the counters.
 
 - [C25] An id is listed before it is used, so no broadcast below the lowest listed id, the *floor*,
   can still begin. A log refuses ids below the floor that it knows, and skips repeats above it.
 - [C26] A new coordinator fences older ones by writing its epoch into the counters, and only then
-  looks for unfinished broadcasts. So it finds them all, and can rebuild all locks. Otherwise two
+  looks for unfinished broadcasts. So it finds them all. Otherwise two
   broadcasts that share a resource could have different orders in different logs.
 - A listed id without a record gets a tombstone, so that a late attempt to begin it fails.
-- [C825] Barriers, and broadcasts that share a resource, reach each partition in the order of their ids. From
-  feature level 10 on, that replaces the locks, so all their other steps overlap.
+- [C825] Barriers, and broadcasts that share a resource, reach each partition in the order of their ids.
+  All their other steps overlap.
 - [C890] A repeat of a key goes to the channels that have replaced its targets. It is a new broadcast
   that starts with the results of the other targets, and takes the key over.
 """
@@ -290,37 +290,3 @@ def resumed(before: BroadcastRecord, *, skip: bool) -> BroadcastRecord:
     why = f"skipped by a person: {before.reason}"
     skipped = [BroadcastResult(channel=name, skipped=why) for name, _ in missing(before)]
     return settled(before, skipped, {})
-
-
-class Locks:
-    """FIFO locks on resources. A broadcast proceeds once it is first in the queue of each.
-
-    A broadcast joins all its queues in one step. That rules out deadlock, and gives broadcasts that
-    share a resource one order.
-    """
-
-    def __init__(self) -> None:
-        self._queues: dict[str, list[int]] = {}
-        self._wanted: dict[int, tuple[str, ...]] = {}
-
-    def join(self, ticket: int, resources: Iterable[str]) -> None:
-        """Queue a ticket for all these resources."""
-        assert ticket not in self._wanted
-        self._wanted[ticket] = tuple(sorted(set(resources)))
-        for name in self._wanted[ticket]:
-            self._queues.setdefault(name, []).append(ticket)
-
-    def may_go(self, ticket: int) -> bool:
-        """Whether the ticket is first in all its queues."""
-        return all(self._queues[name][0] == ticket for name in self._wanted[ticket])
-
-    def leave(self, ticket: int) -> None:
-        """Remove the ticket from all its queues, which releases its locks."""
-        for name in self._wanted.pop(ticket, ()):
-            queue = self._queues[name]
-            queue.remove(ticket)
-            if not queue:
-                del self._queues[name]
-
-    def __len__(self) -> int:
-        return len(self._wanted)

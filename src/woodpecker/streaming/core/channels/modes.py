@@ -1,7 +1,7 @@
 """A mode for each channel, which it gets by being placed on logs that are *pinned* to that mode.
 
 - The mode is the topic setting ``woodpecker.mode``. It counts only with the mark of an active
-  setting, which a coordinator adds when it creates the channel, from feature level 6 on. No later
+  setting, which a coordinator adds when it creates the channel. No later
   request adds, changes or removes it.
 - [C291] A partition is only placed on a log whose pin equals its channel's mode, or on an unpinned
   log if the channel has none. The child of a split has the pin of its parent.

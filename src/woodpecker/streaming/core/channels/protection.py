@@ -2,7 +2,7 @@
 
 [C228] The coordinator refuses to delete a protected channel, in the write that would begin the
 deletion. Protection is the topic setting ``woodpecker.protected``. It counts only with the mark of
-an active setting, which a coordinator adds from feature level 6 on, when no older one can lead.
+an active setting, which the coordinator adds. Older releases stored it without any effect.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from woodpecker.streaming.core.channels.topic_attributes import (
     Attributes,
     active_settings,
 )
-from woodpecker.streaming.core.features import PROTECTION, needs_level
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 PROTECTED = "woodpecker.protected"
@@ -24,7 +23,7 @@ def is_protected(attributes: Attributes) -> bool:
     return active_settings(attributes).get(PROTECTED, "").strip().lower() == "true"
 
 
-def activated(given: Attributes, level: int) -> Attributes:
+def activated(given: Attributes) -> Attributes:
     """Return the attributes of a request that names the setting, with its mark.
 
     Raises: Refused (INVALID).
@@ -33,8 +32,6 @@ def activated(given: Attributes, level: int) -> Attributes:
     word = value.strip().lower()
     if word not in ("true", "false"):
         raise _invalid(f"{PROTECTED}={value[:100]!r} is invalid: give true or false")
-    if level < PROTECTION and word == "true":
-        raise _invalid(needs_level("protecting a channel", PROTECTION))
     return tuple((dict(given) | {ACTIVE_PREFIX + PROTECTED: value}).items())
 
 

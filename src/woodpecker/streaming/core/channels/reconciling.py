@@ -170,7 +170,7 @@ def _deleting(record: VchannelRecord) -> VchannelRecord:
 
 def agrees(found: Retention, wanted: Retention) -> bool:
     """Return whether a log applies what a record asks for."""
-    # A log gets no policy below feature level 3, so its version may be behind the record's.
+    # A log got no policy below feature level 3, so its version may be behind the record's.
     version = max(found.policy.version, wanted.policy.version)
     return found.with_version(version) == wanted
 

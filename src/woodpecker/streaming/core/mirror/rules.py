@@ -11,7 +11,7 @@ As in ``admission.py``, each decision rests on the fold with all sequenced recor
 - [C193] A copier commits or removes a group's offset only in place of the one that it saw before
   it asked the source.
 - [C270] A copier commits an offset only where the group has none or a copied one, so services that
-  share a group id can move one by one. Below feature level 6, any use of a group ends its copying.
+  share a group id can move one by one.
 - [C271] A copier removes an offset only while nobody else has used the group here. A consumer that
   has moved may depend on a copied offset for as long as its partition is idle.
 - [C194] Age and size remove nothing before promotion (``expiry.limits_of``), and neither do users
@@ -24,7 +24,6 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from woodpecker.streaming.core.batch_meta import Gap, MirroredRecords, Promote
-from woodpecker.streaming.core.features import COPIES_BY_PARTITION
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed, Group, changes
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -97,8 +96,6 @@ def has_moved(fold: Fold, group: str) -> bool:
 
 def is_followed(fold: Fold, group: str) -> bool:
     """Return whether copiers may commit for a group where it has no offset of its own [C270]."""
-    if fold.features < COPIES_BY_PARTITION:
-        return not has_moved(fold, group)
     return group not in fold.share_groups
 
 

@@ -1,4 +1,4 @@
-"""The values, log records and stored rows of work queues. They need feature level 4 [C49].
+"""The values, log records and stored rows of work queues.
 
 A queue is named by its channel's vcid and its own name. The records carry the vcid in their body
 and not in their column, so that the channel's readers skip them like those of other channels.
@@ -16,10 +16,6 @@ from woodpecker.base.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.spans import Ranges
 from woodpecker.streaming.core.values import ANYTHING, Where
 
-NEEDS_UPGRADE = (
-    "shared subscriptions and share groups need feature level 4: upgrade all members, then run "
-    "`woodpecker cluster upgrade`"
-)
 NAME_MAX_BYTES = 255
 REASON_MAX_CHARS = 256  # a longer reason is cut
 LOCK_MAX_MS = 7 * 86_400_000

@@ -11,19 +11,14 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec import Struct
 
 from woodpecker.streaming.core.archive.search import log_begins
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
-from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold, Vchannel
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write.admission import absent
-
-_Record = TypeVar("_Record", bound=Trim | Cut)
 
 
 class ChannelStart(Struct, frozen=True, kw_only=True):
@@ -33,7 +28,7 @@ class ChannelStart(Struct, frozen=True, kw_only=True):
         position, offset: every message below them is removed. They need not be those of a message.
         removed_end: no removed message lies at or after this position.
         is_exact: False if ``position`` or ``offset`` may be too low. Below feature level 5 the log
-            does not always store both, and a read must find the other.
+            did not always store both, and a read must find the other.
     """
 
     position: Position
@@ -103,13 +98,6 @@ def moves_start(fold: Fold, vcid: int, record: Trim | Cut) -> bool:
     if isinstance(record, Cut) and record.offset > fold.offsets[vcid].start:
         return True
     return record.before > channel.trim_before
-
-
-def at_level(record: _Record, level: int) -> _Record | Cut:
-    """Return the form of a record that a log of this feature level may hold [C49]."""
-    if isinstance(record, ExactCut) and level < EXACT_STARTS:
-        return Cut(before=record.before, offset=record.offset)
-    return record
 
 
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:

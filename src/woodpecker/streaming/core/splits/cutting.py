@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
-from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
@@ -12,12 +11,6 @@ from woodpecker.streaming.core.steps import Steps, at_once
 
 def split_refusal(fold: Fold) -> Refusal | None:
     """Return why a log cannot be split now, or None if it can [C201]."""
-    if fold.features < SPLITS:
-        text = (
-            f"splitting a log needs feature level {SPLITS}: upgrade all members, then run "
-            "`woodpecker cluster upgrade`"
-        )
-        return Refusal(kind=ErrorCode.INVALID, message=text)
     if not is_archived(fold):
         text = "a log with fewer than two partitions cannot be split; move it instead"
         return Refusal(kind=ErrorCode.INVALID, message=text)

@@ -1,4 +1,4 @@
-"""The log records of splits. They need feature level 5 [C49], and are stored as declared."""
+"""The log records of splits. They are stored as declared."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The state of an ordinary subscription, and who may change it.
 
-- [C21] Each attach raises the generation, and a commit with an older one is refused. From feature
-  level 5 on, a subscription that is deleted and created again does not reuse a generation.
+- [C21] Each attach raises the generation, and a commit with an older one is refused. A
+  subscription that is deleted and created again does not reuse a generation.
 - [C22] The log must be kept from the ``low`` of ``done`` on, which is the beginning of the oldest
   transaction that was open there. A creation or reset protects the messages first, and then stores
   the position. In a log with an archive, the protection holds back the channel's start instead.

@@ -1,4 +1,4 @@
-"""The log records and stored rows of ordinary subscriptions. They need feature level 5 [C49].
+"""The log records and stored rows of ordinary subscriptions.
 
 A subscription is named by its channel's vcid and its own name. As with queues, the records carry
 the vcid in their body and not in their column, so that the channel's readers skip them.

@@ -1,14 +1,12 @@
 """The ordinary subscriptions of the channels. ``core/subscriptions/cursors.py`` decides how they may change.
 
-Below feature level 5 each subscription is a cursor of the log, which is a record in the metadata
-store. The first leader at level 5 copies them into this table.
+Below feature level 5 each subscription was a cursor of the log, which is a record in the metadata
+store. The first leader after the upgrade copies them into this table.
 
 - [C110] A client is told the state of a subscription only once that state is durable, and only by
   a leader that owned the log after the request arrived.
 - [C111] The table is valid only after a record has said that the copy is complete. Until then each
   leader copies all cursors again, and afterwards none reads them.
-- A change to a cursor is confirmed only if, after it was written, the leader still owned the
-  log and the log was still below level 5. So the copy contains every confirmed change.
 - [C113] The cursors are deleted only when the copy would survive the loss of a buffer disk.
 """
 

@@ -34,11 +34,6 @@ BATCH_MAX_BYTES = 16 << 20
 # have thousands of partitions in each request, and would starve if any one could hold up the rest.
 UNDIVIDED_UNTIL_VERSION = 7
 TOO_LARGE, BAD_TIME = "too large", "bad time"  # reasons of INVALID
-_NOT_COUNTED = Refusal(
-    kind=ErrorCode.LATER,
-    message="this store is at feature level 1: run `woodpecker cluster upgrade` to enable Kafka clients",
-    after_ms=TABLE_FULL_MS,
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,8 +78,6 @@ def validate_records(
             return _out_of_order(fold, session, records)
     if closed := write_refusal(fold, vcid):
         refusal = closed
-    elif vcid not in fold.offsets:
-        refusal = _NOT_COUNTED
     elif records.size_bytes > BATCH_MAX_BYTES:
         text = f"a batch of {records.size_bytes} bytes; the limit is {BATCH_MAX_BYTES}"
         refusal = Refusal(kind=ErrorCode.INVALID, message=text, reason=TOO_LARGE)

@@ -1,9 +1,9 @@
 """The scope of a native producer's name.
 
-[C142] From feature level 5 on, the id of a named producer has its channel in it, so the name fences
-only there. A session from before, or of a client that names no channel, has the bare name as its id
-and may write to any channel of the log. Of the two sessions that a name can have in one channel,
-only the one with the higher epoch may write. Epochs are seqs of one log, so they can be compared.
+[C142] The id of a named producer has its channel in it, so the name fences only there. A session
+from before feature level 5, or of a client that names no channel, has the bare name as its id and
+may write to any channel of the log. Of the two sessions that a name can have in one channel, only
+the one with the higher epoch may write. Epochs are seqs of one log, so they can be compared.
 """
 
 from __future__ import annotations

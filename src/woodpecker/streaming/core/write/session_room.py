@@ -17,7 +17,6 @@ Without new sessions, the leader writes ``Limit`` records for that purpose.
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.features import SESSION_SWEEPS
 from woodpecker.streaming.core.fold import Fold
 
 SESSION_BYTES = 256  # with five batches, and its place in a table that has just grown
@@ -54,7 +53,7 @@ def room_of(fold: Fold, memory_room: int) -> int:
 def needs_sweep(fold: Fold, tick: int) -> bool:
     """Return whether the leader should write a record to evict overdue sessions."""
     table = fold.kafka_sessions
-    if len(table) < LEAST_SWEPT or fold.features < SESSION_SWEEPS:
+    if len(table) < LEAST_SWEPT:
         return False
     kept_us = table.kept_us(fold.limits)
     return table.has_idle(tick - kept_us - kept_us // OVERDUE_DIVISOR, fold.open_txns)

@@ -22,7 +22,6 @@ from woodpecker.streaming.core.archive.merging import (
 )
 from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import ArchiveObject, Policy, Slice
-from woodpecker.streaming.core.features import JOINS
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
@@ -111,7 +110,7 @@ class MergePlanner:
         unsettled_slices: those that ``fresh_jobs`` last found due, waiting or kept, without the backlog.
         backlog: by vcid and first offset. It has at most one row for every two slices of the fold.
         joined_bytes: by token, how much of an object has died through this leader's joins.
-        since_tick: older slices are from before the upgrade to joins, or from an earlier leader.
+        since_tick: older slices are from an earlier leader.
     """
 
     def __init__(self, leader: PchannelLeader, *, compacted: bool) -> None:
@@ -121,7 +120,6 @@ class MergePlanner:
         self.since_tick = leader.archive.leader_tick
         self._leader = leader
         self._fold = leader.sequencer.fold
-        self._has_joins = self._fold.features >= JOINS
         self._compacted = compacted
         self._pace = ArchivePace(leader.runtime, leader.context.archive_budget, Work.MERGING)
         self._progress: dict[int, _Progress] = {}
@@ -145,9 +143,7 @@ class MergePlanner:
         self._pace.start()
         self._excess = joining.excess_slices(fold, self._leader.settings)
         for vcid in self.channels():
-            if not self._has_joins and fold.features >= JOINS:
-                self._has_joins, self.since_tick = True, fold.last_tick
-            rules = limits_of(fold, vcid), fold.policies.of(vcid), self._has_joins
+            rules = limits_of(fold, vcid), fold.policies.of(vcid)
             known = self._progress.get(vcid)
             progress[vcid] = known if known and known.rules == rules else _Progress(rules)
             if progress[vcid].no_merges is not fold.archives[vcid].slices:

@@ -10,7 +10,6 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of
 from woodpecker.streaming.core.archive.purging import has_inexact_start
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut
-from woodpecker.streaming.core.read.start import at_level
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import exact_start, held
 
@@ -48,7 +47,7 @@ class Starts:
         """Return whether a hold that is newer than ``checked`` needs what ``cut`` removes."""
         leader = self._leader
         now = held(leader, vcid, checked, leader.sequencer.age_clock_us)
-        return now.stops(at_level(cut, leader.sequencer.fold.features), checked)
+        return now.stops(cut, checked)
 
     async def drop_expired_slices(self) -> None:
         """Raise each channel's start past its expired slices [C53].

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.batch_meta import Forget, MirroredCommit
-from woodpecker.streaming.core.features import MIRRORS
 from woodpecker.streaming.core.groups.records import (
     OFFSET_BYTES,
     Committed,
@@ -83,7 +82,7 @@ class GroupRequests:
         topics = {one: topic for one in request.offsets if (topic := await _topic_of(leader, one))}
         wanted = [one for one in topics if _is_change(one) and source_of(topics[one].attributes)]
         if wanted:
-            await leader.require_level(MIRRORS, "a mirror")
+            leader.check_serving()
             _remove(leader, name, [one for one in wanted if one.is_deleted])
             _write(leader, request, [one for one in wanted if not one.is_deleted])
         stored, copies = dict(fold.groups.get(name, Group()).offsets), copies_of(fold, name)

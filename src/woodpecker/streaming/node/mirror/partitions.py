@@ -24,7 +24,6 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
-from woodpecker.streaming.core.features import REVERTS
 from woodpecker.streaming.core.mirror.health import decode
 from woodpecker.streaming.core.mirror.reverting import judge_revert
 from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
@@ -257,9 +256,6 @@ class PartitionRequests:
     async def _revert(self, request: RevertPartitions) -> Done:
         if not self._caller.is_member:
             raise members_only()
-        # Partitions that are mirrors already need no record, and so no level.
-        if not self._fold.mirrors.keys() >= set(request.vcids):
-            await self._leader.require_level(REVERTS, "reverting a promotion", is_final=True)
         self._check_held(request.vcids)
         judged = {vcid: judge_revert(self._fold, vcid) for vcid in request.vcids}
         return await self._write_all_or_none(judged, dry_run=request.dry_run)

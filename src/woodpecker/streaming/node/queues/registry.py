@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Callable
 
 from woodpecker.base.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.records import (
@@ -71,7 +70,7 @@ class Queues:
         """
         leader = self._leader
         with as_refusals():
-            await leader.require_level(QUEUES, "a shared subscription", is_final=True)
+            leader.check_serving()
             await channel_of(leader, vcid)
             if self.find(vcid, name) is None:
                 if settings is None:

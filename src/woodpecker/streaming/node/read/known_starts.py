@@ -11,7 +11,6 @@ from woodpecker.streaming.core.archive.search import first_seq
 from woodpecker.streaming.core.batch_meta import BatchMeta, Cut, Delete, ExactCut, Trim
 from woodpecker.streaming.core.read.start import (
     ChannelStart,
-    at_level,
     channel_in,
     moves_start,
     stored_start,
@@ -71,7 +70,7 @@ class KnownStarts:
         """Write a record, unless the start is there already [C120]. Raises: Refused."""
         if moves_start(self._fold, vcid, record):
             before = self.sequenced(vcid)
-            meta = self._write(at_level(record, self._fold.features), vcid=vcid)
+            meta = self._write(record, vcid=vcid)
             self._in_flight.setdefault(vcid, {})[meta.seq] = before
             if isinstance(record, ExactCut):
                 self.remember(vcid, before.after(record))

@@ -18,10 +18,8 @@ from woodpecker.errors import Corrupt
 from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.streaming.core.archive.expiry import Expiry, limits_of, may_expire, with_holds
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
-from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.read.start import (
     ChannelStart,
-    at_level,
     channel_in,
     first_counted_offset,
     is_uncounted,
@@ -171,7 +169,7 @@ async def apply_age(serving: Serving, vcid: int) -> None:
     position = await _first_kept(serving, vcid, expiry, cutoff)
     record = await _record_at(serving, vcid, position)
     # The age or the holds may have changed during the search.
-    is_held = held(serving, vcid, aged, now_us).stops(at_level(record, fold.features), expiry)
+    is_held = held(serving, vcid, aged, now_us).stops(record, expiry)
     if is_held or limits_of(fold, vcid)[0] != age_s:
         return
     try:
@@ -206,11 +204,10 @@ def held(serving: Serving, vcid: int, expiry: Expiry, now_us: int) -> Expiry:
 
 async def _first_kept(serving: Serving, vcid: int, expiry: Expiry, cutoff: Cutoff) -> Position:
     """Return the position of the first message that ``expiry`` does not cover."""
-    fold = serving.sequencer.fold
     search = partial(_shared_search, cutoff) if expiry.tick == cutoff.tick else seq_at
     aged = Position(await channel_seq_at(serving, vcid, expiry.tick, search))
     needed = min(aged, Position(expiry.held_seq, expiry.held_index))
-    if needed < aged and fold.features >= EXACT_STARTS:
+    if needed < aged:
         needed = await position_at(serving, vcid, await offset_at(serving, vcid, needed))
     if expiry.held_offset < serving.sequencer.acked_offset(vcid):
         needed = min(needed, await position_at(serving, vcid, expiry.held_offset))

@@ -12,7 +12,6 @@ from woodpecker.errors import OutOfRange
 from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.history import of_later_copy, of_no_leader
 from woodpecker.streaming.core.channels.modes import is_restored
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Vchannel
 from woodpecker.streaming.core.read.assembly import read_from
 from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
@@ -119,9 +118,6 @@ async def begin_of(serving: Serving, vcid: int, start: Start) -> Begin:
         # The beginning of a transaction that is delivered there was trimmed. That must not be
         # skipped silently [C32].
         raise Refused(out_of_range(channel, position.seq, max(earliest, serving.earliest)))
-    if start.form in FROM_FIRST_KEPT and serving.sequencer.fold.features < SUBSCRIPTIONS_IN_LOG:
-        # The log may be trimmed up to the channel's first message, and a cursor cannot lie below.
-        position = max(position, Position(low))
     first = read_from(replace(position, low=low), earliest=serving.earliest)
     position = replace(position, low=min(low, position.seq), term=serving.term)
     return Begin(position=position, read_from=first)

@@ -12,6 +12,6 @@ a second.
    needs.
 3. ``positions.py`` indexes the positions by channel, for retention and metrics.
 
-Below feature level 5, ``in_cursors.py`` stores each subscription as a cursor of the log instead.
-``registry.py`` chooses between the two, and migrates the cursors after an upgrade.
+Below feature level 5, each subscription was a cursor of the log. ``in_cursors.py`` reads those, and
+``registry.py`` migrates them before it answers a request.
 """

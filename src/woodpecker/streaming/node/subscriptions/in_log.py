@@ -1,4 +1,4 @@
-"""Stores subscriptions as rows of the fold, from feature level 5 on."""
+"""Stores subscriptions as rows of the fold."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ from woodpecker.streaming.node.subscriptions.positions import SubscriptionPositi
 
 
 class SubscriptionsInLog:
-    """A ``SubscriptionStore`` that writes one record for each change.
+    """Writes one record for each change. Every method may raise Refused or WoodpeckerError.
 
+    Except for ``has``, the results are durable and miss no confirmed change [C110].
     Nothing is awaited between a decision and its record [C5], so changes need no lock.
     """
 
@@ -31,25 +32,28 @@ class SubscriptionsInLog:
 
     def index(self) -> None:
         """Fill the index of positions from the fold."""
-        with self._positions.reloading() as stored:
-            for key, row in self._rows.items():
-                stored[key] = Position(*row.acknowledged.done)
+        rows = self._rows.items()
+        self._positions.replace({key: Position(*row.acknowledged.done) for key, row in rows})
 
     async def has(self, key: Key) -> bool:
+        """Return whether a subscription exists, as far as this leader knows."""
         return key in self._rows
 
     async def find(self, key: Key) -> CursorRecord | None:
+        """Return a subscription, or None if it does not exist."""
         found = self._get(key)
         await self._confirm()
         return found
 
     async def all(self, vcid: int) -> dict[Key, CursorRecord]:
+        """Return the subscriptions of one channel, or of all channels if ``vcid`` is 0."""
         keys = [(vcid, name) for name in self._positions.of(vcid)] if vcid else self._rows
         found = {key: state_of(self._rows[key]) for key in keys if key in self._rows}
         await self._confirm()
         return found
 
     async def change(self, key: Key, decide: Decide) -> CursorRecord | Refusal:
+        """Return what ``decide`` makes of a subscription, and store it unless it is a refusal."""
         found = self._get(key)
         wanted = decide(found)
         if key[0] not in self._leader.sequencer.fold.vchannels:
@@ -65,6 +69,7 @@ class SubscriptionsInLog:
         return wanted
 
     async def delete(self, key: Key) -> None:
+        """Delete a subscription if it exists."""
         if key not in self._rows:
             await self._confirm()
             return

@@ -15,8 +15,6 @@ class SubscriptionPositions:
     def __init__(self) -> None:
         self._done: dict[int, dict[str, Position]] = {}
         self._placing: list[tuple[int, Position]] = []
-        # The changes since a reload began, or None if none is running.
-        self._newer: dict[Key, Position | None] | None = None
 
     def of(self, vcid: int) -> Mapping[str, Position]:
         """Return the positions in one channel, by the name of the subscription."""
@@ -38,8 +36,6 @@ class SubscriptionPositions:
 
     def put(self, key: Key, done: Position | None) -> None:
         """Note a subscription's new position, or None if it was deleted."""
-        if self._newer is not None:
-            self._newer[key] = done
         vcid, name = key
         if done is not None:
             self._done.setdefault(vcid, {})[name] = done
@@ -59,15 +55,8 @@ class SubscriptionPositions:
         finally:
             self._placing.remove((vcid, position))
 
-    @contextmanager
-    def reloading(self) -> Iterator[dict[Key, Position]]:
-        """Replace the index with what the caller reads into the mapping. Later changes win."""
-        newer, stored = dict[Key, Position | None](), dict[Key, Position]()
-        self._newer = newer
-        try:
-            yield stored
-        finally:
-            self._newer = None
+    def replace(self, positions: Mapping[Key, Position]) -> None:
+        """Replace the whole index."""
         self._done = {}
-        for key, done in {**stored, **newer}.items():
+        for key, done in positions.items():
             self.put(key, done)

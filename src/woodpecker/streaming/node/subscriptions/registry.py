@@ -1,4 +1,4 @@
-"""Chooses where a leader's subscriptions are stored, and migrates them from cursors to the log.
+"""A leader's subscriptions, and their migration from cursors to the log.
 
 ``core/tables/subscriptions.py`` has the rules.
 """
@@ -15,7 +15,6 @@ from weakref import WeakValueDictionary
 from woodpecker.log.upkeep.space import LogSpace
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.subscriptions.records import (
@@ -25,9 +24,9 @@ from woodpecker.streaming.core.subscriptions.records import (
     record_of,
 )
 from woodpecker.streaming.core.values import ANYTHING, Position
-from woodpecker.streaming.node.subscriptions.base import SubscriptionLeader, SubscriptionStore
+from woodpecker.streaming.node.subscriptions.base import SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import (
-    SubscriptionsInCursors,
+    subscription_cursors,
     subscription_in,
 )
 from woodpecker.streaming.node.subscriptions.in_log import SubscriptionsInLog
@@ -53,20 +52,16 @@ class Subscriptions:
         self.positions = SubscriptionPositions()
         self.idle_from = self._fold.next_seq
         self._in_log = SubscriptionsInLog(leader, self.positions)
-        self._in_cursors = SubscriptionsInCursors(leader, self.positions)
         self._reading = asyncio.Lock()
         self._reload_ms = -math.inf
-        self._were_cursors_used = self._are_cursors_deleted = False
+        self._are_cursors_deleted = False
         self._name_locks: WeakValueDictionary[Key, asyncio.Lock] = WeakValueDictionary()
         # The newest run of entries that are all records of subscriptions.
         self._run_start, self._run_end = Position(0), -1
         self._in_log.index()
 
-    async def store(self) -> SubscriptionStore:
-        """Return the store to use for one request, after migrating to the log if that is due."""
-        if self._fold.features < SUBSCRIPTIONS_IN_LOG:
-            self._were_cursors_used = True
-            return self._in_cursors
+    async def store(self) -> SubscriptionsInLog:
+        """Return the subscriptions, after migrating them to the log if that is due."""
         if not self._fold.subscriptions.is_valid:
             async with self._reading:
                 await self._migrate()
@@ -83,7 +78,7 @@ class Subscriptions:
         runs out begins a block with its record, and all others join that one.
         """
         leader = self._leader
-        if self._fold.subscriptions.is_valid and pacer_of(leader.writer).writes_objects:
+        if pacer_of(leader.writer).writes_objects:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SHARE_WAIT_MS / 1000):
                     await leader.sequencer.next_write()
@@ -112,7 +107,8 @@ class Subscriptions:
         async with self._reading:
             now_ms = self._leader.runtime.monotonic_ms()
             if not self._fold.subscriptions.is_valid and now_ms >= self._reload_ms:
-                await self._in_cursors.index()
+                cursors = (await subscription_cursors(self._leader.log)).items()
+                self.positions.replace({key: subscription_in(found).done for key, found in cursors})
                 # A replaced leader of an older version can still change cursors.
                 self._reload_ms = now_ms + self._leader.settings.sweep_interval_ms
 
@@ -135,17 +131,12 @@ class Subscriptions:
     async def finish_migration(self) -> None:
         """Migrate if no request has done so, and delete the cursors once that is safe [C113]."""
         table = self._fold.subscriptions
-        if self._were_cursors_used:
-            # A leader otherwise looks for an upgrade only after writes, and commits cause none.
-            self._were_cursors_used = False
-            await self._leader.follow_level()
-        if self._fold.features >= SUBSCRIPTIONS_IN_LOG:
-            await self.store()
+        await self.store()
         if self._are_cursors_deleted or table.subscriptions_from <= 0:
             return
         await self._leader.settled()
         if table.may_delete_cursors((await LogSpace(self._leader.writer).layout()).safe):
-            for cursor in (await self._in_cursors.cursors()).values():
+            for cursor in (await subscription_cursors(self._leader.log)).values():
                 await cursor.delete()
             self._are_cursors_deleted = True
 
@@ -153,7 +144,9 @@ class Subscriptions:
         """Copy all cursors into the fold, and then record that the copy is complete [C111]."""
         if self._fold.subscriptions.is_valid:
             return
-        for number, (key, cursor) in enumerate((await self._in_cursors.cursors()).items(), 1):
+        for number, (key, cursor) in enumerate(
+            (await subscription_cursors(self._leader.log)).items(), 1
+        ):
             if cursor.data:
                 self._copy(key, subscription_in(cursor))
             if number % COPIES_AT_ONCE == 0:

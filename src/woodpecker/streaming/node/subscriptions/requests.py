@@ -135,7 +135,7 @@ def _committed(
         reset=request.reset,
         deleted_generation=table.deleted_generation,
     )
-    if isinstance(wanted, Refusal) or not table.is_valid:
+    if isinstance(wanted, Refusal):
         return wanted
     return found if is_idle_move(found, wanted, serving.subscriptions.idle_from) else wanted
 
@@ -157,7 +157,7 @@ async def delete_cursor(serving: Serving, request: requests.DeleteCursor) -> req
 def _key_of(request: requests.OpenCursor | requests.CommitCursor | requests.DeleteCursor) -> Key:
     if not request.cursor:
         raise InvalidRequest("a subscription needs a name")
-    # The same names are valid at every feature level.
+    # Subscriptions were once stored as cursors, and their names have stayed the same.
     check_name(f"{request.vcid}.{request.cursor}", "cursor")
     return request.vcid, request.cursor
 

@@ -31,7 +31,7 @@ from woodpecker.streaming.core.txn.records import (
 from woodpecker.streaming.core.write.admission import read_only
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import LAST_TIMEOUT_MS, Peers
-from woodpecker.streaming.node.txn.writing import check_level, hurry, hurry_if_spanning, prove
+from woodpecker.streaming.node.txn.writing import hurry, hurry_if_spanning, prove
 from woodpecker.streaming.requests import FindTxn, VerifyTxn, WriteTxnMarkers
 
 ASK_TIMEOUT_S = 5.0
@@ -75,7 +75,7 @@ async def verify(
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
             for leader in participants.values():
-                await check_level(leader)
+                leader.check_serving()
             answer = await ask(proves=None in closed)
             # A replaced coordinator would give the same outdated answer to every retry.
             is_outdated = any(answer.number <= (number or 0) for number in closed)
@@ -152,7 +152,7 @@ async def write_markers(leader: PchannelLeader, peers: Peers, request: WriteTxnM
 
 async def _write_own_markers(leader: PchannelLeader, request: WriteTxnMarkers) -> None:
     """Write the markers that are missing, and wait until all of them are durable [C71]."""
-    await check_level(leader)
+    leader.check_serving()
     fold = leader.sequencer.fold
     is_unknown = any(not (vcid in fold.offsets or vcid in fold.deleted) for vcid in request.vcids)
     targets: Sequence[Target] = (*request.vcids, *request.groups)

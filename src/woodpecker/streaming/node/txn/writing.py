@@ -5,14 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from woodpecker.observability.names import Counter
-from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.txn.participant import spans_logs
 from woodpecker.streaming.node.leader import PchannelLeader
-
-
-async def check_level(leader: PchannelLeader) -> None:
-    """Raise Refused unless the log may hold the records of transactions [C49]."""
-    await leader.require_level(KAFKA_TRANSACTIONS, "a Kafka transaction")
 
 
 def hurry(leader: PchannelLeader) -> None:

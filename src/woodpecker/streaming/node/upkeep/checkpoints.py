@@ -5,7 +5,7 @@
   correct but older, changes nothing.
 - [C28] If no checkpoint is readable and the log does not begin at 0, the pchannel is corrupt. It is
   never opened with empty tables.
-- [C59] From feature level 3 on, the record also keeps a checkpoint that survives a lost buffer.
+- [C59] The record also keeps a checkpoint that survives a lost buffer.
 - [L33] No checkpoint is deleted while a backup holds the log.
 """
 
@@ -38,7 +38,6 @@ from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import reserve_checkpoints
 from woodpecker.streaming.core.archive.rules import has_archive, needed_from
-from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -290,7 +289,7 @@ async def put_first_checkpoint(
 ) -> CheckpointRef:
     """Give a new log, which begins where ``fold`` ends, the checkpoint from which it is opened."""
     ref = await put_checkpoint(log, runtime, fold, name_of(fold.next_seq, token))
-    record = CheckpointsRecord(checkpoints=(ref,), has_archive=fold.features >= ARCHIVE)
+    record = CheckpointsRecord(checkpoints=(ref,), has_archive=True)
     await records.change(CHECKPOINTS.key(log.log_id), lambda found: found or record)
     return ref
 
@@ -311,7 +310,7 @@ async def write_checkpoint(
     name: str,
     *,
     is_first: bool,
-    safe: int | None,
+    safe: int,
     on_leftovers: Callable[[], None],
 ) -> CheckpointsRecord:
     """Make ``fold`` the newest checkpoint. The fold must not change during the call.
@@ -320,7 +319,7 @@ async def write_checkpoint(
         name: an object name that has never been used.
         is_first: this is the leader's first checkpoint, so the newest checkpoint of its predecessor
             is verified again.
-        safe: the end of the safe part of the log, or None to keep only the two newest checkpoints.
+        safe: the end of the safe part of the log.
         on_leftovers: called if old checkpoints remain for ``sweep_checkpoints`` to delete.
 
     Raises:
@@ -345,7 +344,7 @@ async def write_checkpoint(
         kept = tuple(sorted(kept, key=lambda other: other.object == bad))
         newest, others = (ref, *kept[: KEPT - 1]), kept[KEPT - 1 :]
         readable = [other for other in others if other.object != bad]
-        reserve = () if safe is None else reserve_checkpoints(newest, readable, safe)
+        reserve = reserve_checkpoints(newest, readable, safe)
         dropped = tuple(other for other in others if other not in reserve)
         return replace(found, checkpoints=newest, reserve=reserve)
 

@@ -16,10 +16,8 @@ from woodpecker.streaming.core.archive.rules import (
     needed_from,
 )
 from woodpecker.streaming.core.batch_meta import Limit
-from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep.checkpoints import in_steps, mark_archive
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
@@ -125,8 +123,7 @@ class Freeing:
             self._dead.release(layout.safe)
             await self._needs.publish(layout.safe)
         waiting = self._with_unsafe(waiting)
-        has_reserve = leader.sequencer.fold.features >= ARCHIVE
-        steps = plan(layout, record, waiting, is_archived=follows_archive, has_reserve=has_reserve)
+        steps = plan(layout, record, waiting, is_archived=follows_archive)
         if steps.trim_to:
             await self._retention.trim(steps.trim_to, passes_subscriptions=True)
         self._roll_if_due(layout, steps, is_hurried=is_hurried)
@@ -191,7 +188,7 @@ class Freeing:
         self._marked = marks
 
     async def _sweep(self) -> None:
-        """Look for leftover objects, and for subscriptions created while their channel was deleted."""
+        """Look for leftover objects."""
         leader = self._leader
         self._dead.request_sweep()
         fold = leader.sequencer.fold
@@ -199,11 +196,6 @@ class Freeing:
             layout = await self._family.update_shared_bytes()
             await in_steps(leader.runtime, self._dead.noticing_returned())
             await self._needs.check_stored(layout)
-        if not fold.subscriptions.is_valid and (deleted := set(fold.deleted)):
-            await leader.settled()
-            for cursor in await leader.log.cursors():
-                if vcid_of(cursor.name) in deleted:
-                    await cursor.delete()
         self._next_sweep_ms = leader.runtime.monotonic_ms() + leader.settings.sweep_interval_ms
 
     def _roll_if_due(self, layout: Layout, steps: Plan, *, is_hurried: bool) -> None:

@@ -9,7 +9,6 @@ from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import safe_low
 from woodpecker.streaming.core.archive.retention import kept_from, start_floor, trim_point
 from woodpecker.streaming.core.archive.rules import is_archived
-from woodpecker.streaming.core.features import ARCHIVE, PARTIAL_ARCHIVES
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.locating import low_at, seq_at
@@ -81,7 +80,7 @@ class Retention:
         retention_low = await low_at(leader, kept)
         record = found or CheckpointsRecord()
         point = trim_point(record, cursor_lows=(), retention_low=retention_low)
-        if point > leader.earliest and leader.sequencer.fold.features >= ARCHIVE:
+        if point > leader.earliest:
             # If this keeps a segment, ``Freeing`` makes a later checkpoint safe and comes back [C59].
             point = min(point, safe_low(record, (await layout_of(leader)).safe))
         if point > leader.earliest:
@@ -104,17 +103,13 @@ class Retention:
             return 0
         acked = self._leader.sequencer.acked
         # A channel that was emptied needs nothing before its next message.
-        floor = min(start_floor(fold), acked) if fold.features >= PARTIAL_ARCHIVES else 0
+        floor = min(start_floor(fold), acked)
         return max(floor, kept_from(channels, aged=aged, tail=acked))
 
     async def _within_start(self, seq: int) -> int:
-        """Apply the age of the log's one channel, and return ``seq`` or its start if that is lower.
-
-        Below the level of the archive a log has many channels. Only cursors hold messages there,
-        and they limit the trim itself.
-        """
+        """Apply the age of the log's one channel, and return ``seq`` or its start if that is lower."""
         leader, fold = self._leader, self._leader.sequencer.fold
-        if fold.features < ARCHIVE or is_archived(fold):
+        if is_archived(fold):
             return seq
         for vcid in list(fold.vchannels):
             await apply_age(leader, vcid)

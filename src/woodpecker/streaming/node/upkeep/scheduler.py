@@ -14,7 +14,6 @@ from woodpecker.log.rules.staleness import StaleMetadata
 from woodpecker.log.rules.store_errors import kind_of
 from woodpecker.log.write.writer import pacer_of
 from woodpecker.observability.names import Counter
-from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.memory import Purpose, part_bytes
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
@@ -122,7 +121,7 @@ class Upkeep:
             return None
         leader.index.cut(fold)
         await leader.settled()
-        safe = (await layout_of(leader)).safe if fold.features >= ARCHIVE else None
+        safe = (await layout_of(leader)).safe
         token = leader.runtime.token()
         await leader.index.save(fold, token=token)
         name = name_of(fold.next_seq, token)

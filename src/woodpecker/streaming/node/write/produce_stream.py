@@ -19,7 +19,6 @@ from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.shares import Writer
 from woodpecker.streaming.core.batch_meta import Data
-from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
 from woodpecker.streaming.core.read.filters import Common
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
@@ -491,8 +490,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         """Grant a named producer its next epoch. The response waits until the grant is durable."""
         sequencer = self._leader.sequencer
         fold, producer = sequencer.fold, frame.producer
-        # An older leader would not let the two ids of a name fence each other.
-        if frame.vcid > 0 and fold.features >= PRODUCER_NAMES_BY_CHANNEL:
+        if frame.vcid > 0:
             producer = in_channel(name_of(producer), frame.vcid)
         body = grant(fold, producer, tick=sequencer.next_tick)
         if isinstance(body, Refuse):

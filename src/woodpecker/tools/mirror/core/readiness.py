@@ -350,7 +350,7 @@ def _differences(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
         "reset its offsets in the source",
     )
     stale = _stale(facts, group) if group.copy_error or not group.is_followed else {}
-    reason = group.copy_error or "it is a share group here, or has moved below feature level 6"
+    reason = group.copy_error or "it is a share group here"
     yield (
         kinds.UNCOPIED,
         _names(stale),
