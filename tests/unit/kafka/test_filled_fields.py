@@ -14,6 +14,7 @@ from woodpecker.kafka.topics.topic_settings import SETTINGS
 from woodpecker.kafka.wire import share_groups_api as shares
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.groups_api import DescribeGroupsRequest
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -112,6 +113,17 @@ async def test_added_partitions_must_not_contradict_themselves(counts, replicas,
         answer = await client.ask(api.CreatePartitionsRequest(topics=grown, timeout_ms=1_000))
         assert [one.error_code for one in answer.results] == [error]
         assert await service.context.topics.partition_counts("t") == {"t": 1 if error else 3}
+
+
+@on_virtual_time
+async def test_each_authorized_operation_on_a_group_has_its_own_bit():
+    async with a_service() as service:
+        request = DescribeGroupsRequest(groups=["g"], include_authorized_operations=True)
+        (group,) = (await service.connect().ask(request)).groups
+    read, delete, describe, describe_configs, alter_configs = (1 << n for n in (3, 6, 8, 10, 11))
+    assert (
+        group.authorized_operations == read | delete | describe | describe_configs | alter_configs
+    )
 
 
 @on_virtual_time

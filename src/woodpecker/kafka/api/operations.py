@@ -64,5 +64,5 @@ def cluster_operations(context: RequestContext) -> int:
 
 def _bits(context: RequestContext, actions: tuple[Action, ...], name: str) -> int:
     permissions = permissions_of(context)
-    allowed = (NEEDS[action].operation for action in actions if permissions.allow(action, name))
+    allowed = {NEEDS[action].operation for action in actions if permissions.allow(action, name)}
     return sum(1 << OPERATION_CODES[operation] for operation in allowed)
