@@ -314,7 +314,7 @@ async def test_up_takes_partitions_and_the_limits_of_sessions(tmp_path):
         refused, admitted = Error.INVALID_SESSION_TIMEOUT, Error.MEMBER_ID_REQUIRED
         assert await session_errors(server.kafka, 999, 1000, 2001) == [refused, admitted, refused]
         admin = admin_of(server.kafka)
-        result(admin.create_topics([kafka.NewTopic("t", config={"no.such.thing": "1"})]))
+        result(admin.create_topics([kafka.NewTopic("t")]))
         assert len(admin.list_topics("t", WAIT_S).topics["t"].partitions) == 3
         assert settings_of(admin, "broker", "1")["group.initial.rebalance.delay.ms"] == "7"
     finally:

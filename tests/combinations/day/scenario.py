@@ -38,7 +38,7 @@ from tests.combinations.day.topics import NEIGHBOUR, TOPIC, Topic
 
 # These keys reach every partition of a topic that has two or three.
 KEYS = [f"customer-{number}" for number in range(8)]
-# An added partition moves keys, which loses their order. These new ones reach each of up to four.
+# Moved keys lose their order in a queue or a group. These new ones reach each of up to four partitions.
 LATER_KEYS = [f"guest-{number}" for number in range(8)]
 WAVE = 64
 PAYLOAD_BYTES = 250
@@ -133,7 +133,9 @@ def add_a_partition(day):
     day.topic.partitions += 1
     for feature in day.features:
         feature.before_adding_a_partition(day)
-    day.client.add_partitions(TOPIC, day.topic.partitions)
+    with refused(Reason.DENIED):
+        day.client.add_partitions(TOPIC, day.topic.partitions)
+    day.client.force_partitions(TOPIC, day.topic.partitions)
     day.keys = LATER_KEYS
     day.produce(TOPIC, count=len(day.keys))
     for position in day.positions:

@@ -97,6 +97,7 @@ STAND_INS = {
     "cli": {"kafka": ("read_in_group",)},
     "kafka": {
         "asyncio": (
+            "force_partitions",
             "read_in_subscription",
             "read_in_queue",
             "subscription_lags",
@@ -108,6 +109,7 @@ STAND_INS = {
         "cli": (
             "create",
             "add_partitions",
+            "force_partitions",
             "trim",
             "delete",
             "delete_subscription",

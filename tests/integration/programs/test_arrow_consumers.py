@@ -58,10 +58,11 @@ def test_a_consumer_reads_twice_and_gets_errors_with_their_position(channel, tot
 
 def test_duckdb_reads_mixed_types_and_names_that_differ_in_case(channel, caplog):
     with channel.producer() as producer:
-        producer.send(b'{"total": "much", "userId": 1, "userID": 18446744073709551615}')
+        producer.send(b'{"paid": true}')
+        producer.send(b'{"paid": "later", "userId": 1, "userID": 18446744073709551615}')
     with duckdb.connect() as connection:
         connection.register("orders", channel.to_arrow(payload="json"))
-        query = "select userId, userID_1 from orders where total = 'much'"
+        query = "select userId, userID_1 from orders where paid = 'later'"
         assert connection.sql(query).fetchall() == [(1, 2**64 - 1)]
     assert "'userID' differs from 'userId' only in case" in caplog.text
 

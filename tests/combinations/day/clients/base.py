@@ -22,6 +22,7 @@ STEPS = (
     "produce",  # (name, messages)
     "consume",  # (name) -> all messages
     "add_partitions",  # (name, the new number of partitions)
+    "force_partitions",  # the same under a queue that is ordered by key
     "trim",  # (name, position)
     "delete",  # (name)
     "read_in_subscription",  # (name, subscription, count) -> messages, which are acknowledged

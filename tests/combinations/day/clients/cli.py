@@ -87,6 +87,9 @@ class CliClient(Client):
     def add_partitions(self, name, count):
         self.run("channel", "alter", name, f"--partitions={count}")
 
+    def force_partitions(self, name, count):
+        self.run("channel", "alter", name, f"--partitions={count}", "--force")
+
     def trim(self, name, position):
         self.run("channel", "trim", name, "--before", position_text(position), "--yes")
 

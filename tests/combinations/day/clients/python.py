@@ -139,6 +139,10 @@ class AsyncioClient(Client):
         await client.alter_channel(name, partitions=count)
 
     @_asyncio_step
+    async def force_partitions(self, client, name, count):
+        await client.alter_channel(name, partitions=count, force=True)
+
+    @_asyncio_step
     async def trim(self, client, name, position):
         await (await client.open_channel(name)).trim(position)
 
@@ -220,6 +224,10 @@ class BlockingClient(Client):
     @_blocking_step
     def add_partitions(self, client, name, count):
         client.alter_channel(name, partitions=count)
+
+    @_blocking_step
+    def force_partitions(self, client, name, count):
+        client.alter_channel(name, partitions=count, force=True)
 
     @_blocking_step
     def trim(self, client, name, position):
