@@ -32,7 +32,7 @@ class FrameReservation:
         self._reservation = Reservation(
             budget, lambda: f"a producer at {host}", self._turn.set, is_request=True
         )
-        self._reservation = Reservation(
+        self._large_frame = Reservation(
             budget, self._reservation.name, self._turn.set, line=budget.large_frames
         )
         self._size_bytes = 0
@@ -44,7 +44,7 @@ class FrameReservation:
         if size_bytes > self._size_bytes:
             self.release()
             if size_bytes > LARGE_BYTES:
-                await self._wait_for(self._reservation, size_bytes)
+                await self._wait_for(self._large_frame, size_bytes)
             await self._wait_for(self._reservation, size_bytes)
             self._size_bytes = size_bytes
             budget.frame_bytes += size_bytes
@@ -54,7 +54,7 @@ class FrameReservation:
             )
 
     def _held_in(self, line: Line[Reservation]) -> int:
-        return self._reservation.held_in(line) + self._reservation.held_in(line)
+        return self._reservation.held_in(line) + self._large_frame.held_in(line)
 
     async def _wait_for(self, reservation: Reservation, size_bytes: int) -> None:
         self._turn.clear()
@@ -70,7 +70,7 @@ class FrameReservation:
         self._budget.frame_bytes -= self._size_bytes
         self._size_bytes = 0
         self._reservation.release()
-        self._reservation.release()
+        self._large_frame.release()
 
     def _drop_silent(self) -> None:
         _log.warning(
